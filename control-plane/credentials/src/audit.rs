@@ -108,7 +108,7 @@ pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
     let name = match words.as_slice() {
         ["tenant", name, ..]
         | ["certificates", "of", "tenant", name, ..]
-        | ["label", _, "of", "tenant", name] => name,
+        | ["label" | "serial", _, "of", "tenant", name] => name,
         ["device" | "authority" | "password" | "policy" | "administrator", name, ..]
         | ["certificates", "of", "authority", name, ..]
         | ["certificate" | "token", _, "of", "device", name] => name.split_once('/')?.0,

@@ -5,6 +5,7 @@ use std::fmt;
 
 use minicbor::{Decode, Encode};
 
+use crate::authority_path::RevokedSerial;
 use crate::first_use::{FirstUse, Taken};
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
 use crate::kept_fence::KeptFence;
@@ -318,11 +319,10 @@ pub enum Operation {
         #[n(0)]
         password: Box<NewPassword>,
     },
-    /// Makes registered certificates fall with an authority that signed them, or that signed what came with them.
-    /// Whoever proposes it has verified the signatures.
+    /// Links registered certificates to an authority above them. The proposer has verified the signatures.
     #[n(16)]
     LinkCertificates {
-        /// Where they and the authority live.
+        /// The authority's tenant. Certificates of other tenants are noted as overlaps.
         #[n(0)]
         tenant: TenantName,
         /// The authority.
@@ -505,6 +505,39 @@ pub enum Operation {
         #[n(1)]
         until: Revision,
     },
+    /// Takes the next step of the repair that [`query::needs_repair`](crate::query::needs_repair) calls for.
+    #[n(33)]
+    Repair {},
+    /// Notes that every certificate that was registered before an authority was trusted is linked to it.
+    #[n(34)]
+    FinishLinking {
+        /// The authority's tenant.
+        #[n(0)]
+        tenant: TenantName,
+        /// The authority.
+        #[n(1)]
+        authority: AuthorityName,
+    },
+    /// Revokes a serial number that no registered certificate has.
+    #[n(35)]
+    RevokeSerial {
+        /// The serial number and its issuer.
+        #[n(0)]
+        serial: RevokedSerial,
+        /// For the audit log; at most 256 bytes.
+        #[n(1)]
+        comment: String,
+    },
+    /// Adds a certificate from the record of an audit entry to a restored cluster.
+    #[n(36)]
+    RestoreCertificate {
+        /// The certificate, as it was first added.
+        #[n(0)]
+        certificate: Box<NewCertificate>,
+        /// When it was first added.
+        #[n(1)]
+        issued: Millis,
+    },
 }
 
 impl Operation {
@@ -526,7 +559,7 @@ impl Operation {
             },
             Operation::Transition { transition: Transition::Suspend, .. } => "suspend",
             Operation::Transition { transition: Transition::Reactivate, .. } => "reactivate",
-            Operation::Transition { transition: Transition::Revoke(_), .. } => "revoke",
+            Operation::Transition { transition: Transition::Revoke(_), .. } | Operation::RevokeSerial { .. } => "revoke",
             Operation::Transition { transition: Transition::Delete, .. } => "delete",
             Operation::SetSetting { .. } => "setting.set",
             Operation::RecordUsage { .. } => "activate",
@@ -538,7 +571,7 @@ impl Operation {
             Operation::RotateTicketKeys { .. } => "ticket-keys.rotate",
             Operation::RecordRefusal { action, .. } => action,
             Operation::SetPassword { .. } => "password.set",
-            Operation::LinkCertificates { .. } => "authority.link",
+            Operation::LinkCertificates { .. } | Operation::FinishLinking { .. } => "authority.link",
             Operation::SetNodeAddress { .. } => "node.address",
             Operation::AddToken { .. } => "token.add",
             Operation::ApplyPolicy { .. } => "policy.apply",
@@ -554,7 +587,8 @@ impl Operation {
             Operation::SetDrain { duration_ms: None, .. } => "node.undrain",
             Operation::Rebalance { .. } => "node.rebalance",
             Operation::Restore { .. } => "restore",
-            Operation::Recall { .. } => "recall",
+            Operation::Recall { .. } | Operation::RestoreCertificate { .. } => "recall",
+            Operation::Repair {} => "repair",
             Operation::NoteReplay { .. } => "replay",
             Operation::SignIn { step: SignInStep::Offer { .. } } => "console.link",
             Operation::SignIn { step: SignInStep::Redeem { .. } } => "console.sign-in",
@@ -573,11 +607,12 @@ impl Operation {
                 format!("authority {}/{}", authority.tenant, authority.name)
             }
             Operation::CreateDevice { tenant, name, .. } => format!("device {tenant}/{name}"),
-            Operation::AddCertificate { certificate } => {
+            Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
                 let NewCertificate { id, tenant, device, .. } = &**certificate;
                 format!("certificate {id} of device {tenant}/{device}")
             }
             Operation::Transition { selector, .. } => selector.to_string(),
+            Operation::RevokeSerial { serial, .. } => serial.to_string(),
             Operation::SetSetting { key, .. } => format!("setting {key}"),
             Operation::RecordUsage { used, .. } => format!("{} credentials", used.len()),
             Operation::CreateJoinToken { token } => format!("join token for a {}", token.kind),
@@ -596,6 +631,7 @@ impl Operation {
             | Operation::SetAttachment { tenant, policy, .. }
             | Operation::DeletePolicy { tenant, policy } => format!("policy {tenant}/{policy}"),
             Operation::LinkCertificates { tenant, authority, .. }
+            | Operation::FinishLinking { tenant, authority }
             | Operation::SetFirstUse { tenant, authority, .. } => {
                 format!("authority {tenant}/{authority}")
             }
@@ -603,7 +639,7 @@ impl Operation {
             Operation::Resize { .. } => "replicas".to_owned(),
             Operation::SetDrain { node, .. } => format!("node {node}"),
             Operation::Rebalance { .. } => "broker nodes".to_owned(),
-            Operation::Restore { .. } | Operation::NoteReplay { .. } => "cluster".to_owned(),
+            Operation::Restore { .. } | Operation::NoteReplay { .. } | Operation::Repair {} => "cluster".to_owned(),
             Operation::SignIn { .. } => "console".to_owned(),
             Operation::KeepFences { .. } => "fences".to_owned(),
             Operation::Recall { certificate } => {

@@ -6,6 +6,7 @@
 
 use minicbor::{Decode, Encode};
 
+use crate::authority_path::RevokedSerial;
 use crate::first_use::FirstUse;
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
 use crate::names::{AuthorityName, NodeName, PolicyName, TenantName};
@@ -74,7 +75,7 @@ pub enum Change {
         #[n(2)]
         created: Millis,
     },
-    /// An authority was created or changed its state; deleted: gone.
+    /// An authority was created or changed its state.
     #[n(3)]
     Authority(#[n(0)] AuthorityView),
     /// The effective value of a setting.
@@ -130,6 +131,13 @@ pub enum Change {
     /// Broker nodes send away the sessions that they have beyond their share, once: no snapshot has this.
     #[n(18)]
     Rebalance(#[n(0)] Rebalance),
+    /// A serial number was revoked.
+    #[n(19)]
+    SerialRevoked(#[n(0)] RevokedSerial),
+    /// The denials of credentials that expired before this time may have been pruned. Such credentials count as expired,
+    /// whatever a broker node's clock says.
+    #[n(20)]
+    Horizon(#[n(0)] Millis),
 }
 
 /// Each broker node sends away the sessions that it has beyond its share.
@@ -195,6 +203,9 @@ pub struct AuthorityView {
     /// As in [`Authority`].
     #[n(9)]
     pub first_use: Option<FirstUse>,
+    /// As in [`Authority`].
+    #[n(10)]
+    pub changed: Option<Revision>,
 }
 
 impl From<&Authority> for AuthorityView {
@@ -210,6 +221,7 @@ impl From<&Authority> for AuthorityView {
             created: authority.created,
             signs: authority.sealed_key.is_some(),
             first_use: authority.first_use.clone(),
+            changed: authority.changed,
         }
     }
 }

@@ -42,11 +42,14 @@ pub enum Feature {
     /// Administrators may show a token instead of a certificate, and let browsers in. What came of fences is kept. Requests may
     /// come again, and may depend on what a setting was.
     Access,
+    /// Broker nodes evaluate whole authority paths and honour the pruning horizon. Serial numbers and keys can be revoked,
+    /// and audit entries carry structured records.
+    DurableRevocation,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 12] = [
+    pub const ALL: [Feature; 13] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -59,6 +62,7 @@ impl Feature {
         Feature::Drain,
         Feature::Restore,
         Feature::Access,
+        Feature::DurableRevocation,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -76,6 +80,7 @@ impl Feature {
             Feature::Drain => "drain",
             Feature::Restore => "restore",
             Feature::Access => "access",
+            Feature::DurableRevocation => "durable-revocation",
         }
     }
 }
@@ -138,6 +143,10 @@ impl Operation {
                 Some(Feature::Restore)
             }
             Operation::SignIn { .. } | Operation::KeepFences { .. } => Some(Feature::Access),
+            Operation::Repair {}
+            | Operation::FinishLinking { .. }
+            | Operation::RevokeSerial { .. }
+            | Operation::RestoreCertificate { .. } => Some(Feature::DurableRevocation),
             _ => None,
         }
     }
@@ -146,7 +155,9 @@ impl Operation {
     fn is_about_first_use(&self) -> bool {
         match self {
             Operation::CreateAuthority { authority } => authority.first_use.is_some(),
-            Operation::AddCertificate { certificate } => certificate.taken.is_some(),
+            Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
+ certificate.taken.is_some()
+}
             Operation::SetFirstUse { .. } => true,
             _ => false,
         }
@@ -157,7 +168,9 @@ impl Operation {
         match self {
             Operation::CreateDevice { name, .. }
             | Operation::Transition { selector: Selector::Device { name, .. }, .. } => Some(name),
-            Operation::AddCertificate { certificate } => Some(&certificate.device),
+            Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
+ Some(&certificate.device)
+}
             Operation::Recall { certificate } => Some(&certificate.device),
             Operation::SetPassword { password } => Some(&password.device),
             Operation::AddToken { token } => Some(&token.device),

@@ -16,7 +16,13 @@
 //! | `ct` | SHA-256 of the issuer's text in normal form, serial, id | – |
 //! | `cr` | id | [`Registration`](crate::Registration) |
 //! | `ck` | SHA-256 of the issuer's DER of a certificate that came with a registered one, id | – |
-//! | `cb` | tenant, authority, id | –; registered certificates that the authority denies by their fingerprint |
+//! | `cb` | tenant, authority, id | –; registered certificates that are linked to the authority |
+//! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
+//! | `cu` | tenant, id | –; certificates that were restored without their DER |
+//! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
+//! | `sr` | tenant, SHA-256 of the issuer's DER, serial, SHA-256 of its key | [`RevokedSerial`](crate::RevokedSerial) |
+//! | `ns` | tenant | how many of those there are |
+//! | `kc` | tenant, [key id](crate::x509::key_id) | –; compromised keys |
 //! | `cd` | tenant, device, id | –; this and the next two without those deleted |
 //! | `ca` | tenant, authority (empty: registered leaf), time of issue, id | – |
 //! | `cn` | tenant, time of issue, id | – |
@@ -31,6 +37,9 @@
 //! | `tm` | tenant, what clients call the topics | [`TopicMap`](crate::TopicMap) |
 //! | `dn` | fingerprint | [`Denial`](crate::Denial): the denied set |
 //! | `dx` | notAfter, fingerprint | – |
+//! | `dp` | notAfter, fingerprint | a [`Denial`](crate::Denial) that was pruned from the denied set |
+//! | `dh` | | the pruning horizon |
+//! | `rp` | | progress of the repair of released data |
 //! | `se` | key | value |
 //! | `fe` | feature | the revision that put it in use |
 //! | `no` | node | [`Node`](crate::Node) |
@@ -56,6 +65,7 @@
 
 use sha2::{Digest, Sha256};
 
+use crate::authority_path::RevokedSerial;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial, TokenId};
 use crate::names::{
     AdministratorName, AuthorityName, DeviceName, LabelKey, LabelValue, NodeName, PolicyName, TenantName,
@@ -157,8 +167,10 @@ pub(crate) fn label(tenant: &TenantName, key: &LabelKey, value: &LabelValue, dev
     Key(labelled(tenant, key, value)).text(device).end()
 }
 
+pub(crate) const CERTIFICATES: [u8; 2] = *b"ce";
+
 pub(crate) fn certificate(id: &CertificateId) -> Vec<u8> {
-    Key::of(b"ce").bytes(&id.0).end()
+    Key::of(&CERTIFICATES).bytes(&id.0).end()
 }
 
 pub(crate) fn certificate_der(id: &CertificateId) -> Vec<u8> {
@@ -178,9 +190,47 @@ pub(crate) fn companion_issuer(issuer: &[u8]) -> Vec<u8> {
     Key::of(b"ck").bytes(&Sha256::digest(issuer)).end()
 }
 
-/// Registered certificates that an authority denies by their fingerprint; the id follows.
+/// Registered certificates that are linked to an authority; the id follows.
 pub(crate) fn linked(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
     Key::of(b"cb").text(tenant).text(authority).end()
+}
+
+/// Certificates of other tenants below an authority; the id follows.
+pub(crate) fn overlaps(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
+    Key::of(b"co").text(tenant).text(authority).end()
+}
+
+pub(crate) const INCOMPLETE: [u8; 2] = *b"cu";
+
+/// Certificates that were restored without their DER; the id follows.
+pub(crate) fn incomplete(tenant: &TenantName) -> Vec<u8> {
+    Key::of(&INCOMPLETE).text(tenant).end()
+}
+
+pub(crate) const LINKING: [u8; 2] = *b"lp";
+
+pub(crate) fn linking(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
+    Key::of(&LINKING).text(tenant).text(authority).end()
+}
+
+pub(crate) const REVOKED_SERIALS: [u8; 2] = *b"sr";
+
+pub(crate) fn revoked_serials(tenant: &TenantName) -> Vec<u8> {
+    Key::of(&REVOKED_SERIALS).text(tenant).end()
+}
+
+pub(crate) fn revoked_serial(revoked: &RevokedSerial) -> Vec<u8> {
+    let RevokedSerial { tenant, issuer, serial, issuer_key, .. } = revoked;
+    let key = Key(revoked_serials(tenant)).bytes(&Sha256::digest(issuer)).serial(serial);
+    key.bytes(&Sha256::digest(issuer_key)).end()
+}
+
+pub(crate) fn revoked_serial_count(tenant: &TenantName) -> Vec<u8> {
+    Key::of(b"ns").text(tenant).end()
+}
+
+pub(crate) fn compromised_key(tenant: &TenantName, key: &Fingerprint) -> Vec<u8> {
+    Key::of(b"kc").text(tenant).bytes(&key.0).end()
 }
 
 /// Certificates of an issuer (DER); serial and id follow.
@@ -243,13 +293,15 @@ pub(crate) fn password_of_device(tenant: &TenantName, device: &DeviceName, usern
     Key(passwords_of_device(tenant, device)).text(username).end()
 }
 
+pub(crate) const TOKENS: [u8; 2] = *b"to";
+
 pub(crate) fn token(fingerprint: &Fingerprint) -> Vec<u8> {
-    Key::of(b"to").bytes(&fingerprint.0).end()
+    Key::of(&TOKENS).bytes(&fingerprint.0).end()
 }
 
 /// Tokens whose fingerprint begins so: one.
 pub(crate) fn token_by_id(id: &TokenId) -> Vec<u8> {
-    Key::of(b"to").bytes(&id.0).end()
+    Key::of(&TOKENS).bytes(&id.0).end()
 }
 
 pub(crate) fn tokens(tenant: &TenantName) -> Vec<u8> {
@@ -325,6 +377,25 @@ pub(crate) fn denied_until(not_after: Millis) -> Vec<u8> {
 
 pub(crate) fn denied_expiry(not_after: Millis, fingerprint: &Fingerprint) -> Vec<u8> {
     Key(denied_until(not_after)).bytes(&fingerprint.0).end()
+}
+
+pub(crate) const PRUNED: [u8; 2] = *b"dp";
+
+/// Pruned denials by when their credentials expire; the fingerprint follows.
+pub(crate) fn pruned_until(not_after: Millis) -> Vec<u8> {
+    Key::of(&PRUNED).number(not_after.0).end()
+}
+
+pub(crate) fn pruned(not_after: Millis, fingerprint: &Fingerprint) -> Vec<u8> {
+    Key(pruned_until(not_after)).bytes(&fingerprint.0).end()
+}
+
+pub(crate) fn horizon() -> Vec<u8> {
+    table(*b"dh")
+}
+
+pub(crate) fn repair() -> Vec<u8> {
+    table(*b"rp")
 }
 
 pub(crate) fn setting(key: &str) -> Vec<u8> {

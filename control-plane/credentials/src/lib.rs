@@ -15,8 +15,10 @@
 //!
 //! A dry run of a command is [`apply()`] on a reader of now, its writes dropped: it counts as the command would.
 
+mod admission;
 pub mod apply;
 pub mod audit;
+mod authority_path;
 mod codec;
 pub mod command;
 mod device_name;
@@ -29,11 +31,15 @@ pub mod ids;
 mod kept_fence;
 mod keys;
 pub mod limits;
+#[cfg(test)]
+mod model;
 pub mod names;
 mod once;
 pub mod outcome;
 mod password;
+pub mod plan;
 pub mod policy;
+mod principal;
 pub mod query;
 pub mod records;
 pub mod replay;
@@ -47,7 +53,9 @@ mod transaction;
 pub mod view;
 pub mod x509;
 
+pub use admission::{Cause, Verdict};
 pub use apply::{Applied, apply};
+pub use authority_path::{Chain, PathCertificate, PathDenial, RevokedSerial};
 pub use command::{Command, NewCertificate, NewNode, NewPassword, NewToken, Operation};
 pub use event::{AuthorityView, Change, Denial, Event, Peer, Rebalance};
 pub use features::Feature;
@@ -63,6 +71,7 @@ pub use once::Once;
 pub use outcome::{Error, Outcome, Refusal};
 pub use password::{MosquittoAlgorithm, MosquittoHash, Password, ScramVerifier, Verifier, check_iterations};
 pub use policy::{Attachment, Decision, Policies, Policy, PolicyError, Rules, Subject, TopicMap};
+pub use principal::{Credential, Principal, Secret, SecretKind};
 pub use records::{
     Administrator, AuditEntry, Authority, Certificate, Cluster, Companion, Device, Drained, JoinToken, Node,
     NodeKind, Registration, Role, SealedTicketKeys, Seat, Shown, Tenant,
@@ -75,4 +84,4 @@ pub use settings::{
 pub use sign_in::{SignIn, SignInStep};
 pub use state::{IllegalTransition, RevocationReason, State, Status, Transition};
 pub use token::{Token, TokenText};
-pub use view::{Affected, Cause, Credential, Principal, Secret, SecretKind, Verdict, View};
+pub use view::{Affected, View};

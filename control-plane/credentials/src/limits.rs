@@ -1,15 +1,23 @@
 //! The named limits of names, sizes and counts. A refusal names the limit by its constant in lower case.
 
+/// A limit on a count. The crate's model test runs with the small value, so that every run crosses the limit.
+macro_rules! count {
+    ($value:expr, model: $small:expr) => {
+        if cfg!(test) { $small } else { $value }
+    };
+}
+pub(crate) use count;
+
 /// Tenants that are not deleted.
-pub const TENANTS_MAX: u64 = 10_000;
+pub const TENANTS_MAX: u64 = count!(10_000, model: 3);
 /// Authorities of one tenant that are not deleted.
-pub const AUTHORITIES_PER_TENANT_MAX: u64 = 100;
+pub const AUTHORITIES_PER_TENANT_MAX: u64 = count!(100, model: 3);
 /// Certificates of one device that are not deleted. Devices of a tenant are without limit.
-pub const CERTIFICATES_PER_DEVICE_MAX: u32 = 1_000;
+pub const CERTIFICATES_PER_DEVICE_MAX: u32 = count!(1_000, model: 3);
 /// Passwords of one device that are not deleted.
-pub const PASSWORDS_PER_DEVICE_MAX: usize = 100;
+pub const PASSWORDS_PER_DEVICE_MAX: usize = count!(100, model: 2);
 /// Tokens of one device that are not deleted.
-pub const TOKENS_PER_DEVICE_MAX: usize = 100;
+pub const TOKENS_PER_DEVICE_MAX: usize = count!(100, model: 2);
 /// Bytes of a password's salt, at least.
 pub const SALT_BYTES_MIN: usize = 8;
 /// Bytes of a password's salt, where nobody says otherwise.
@@ -25,39 +33,39 @@ pub const ITERATIONS_MAX: u32 = 1_000_000;
 /// Bytes of the client identifier that a password is bound to.
 pub const CLIENT_ID_BYTES_MAX: usize = 1_024;
 /// Labels of one device.
-pub const LABELS_PER_DEVICE_MAX: usize = 64;
+pub const LABELS_PER_DEVICE_MAX: usize = count!(64, model: 2);
 /// Policies of one tenant.
-pub const POLICIES_PER_TENANT_MAX: usize = 100;
+pub const POLICIES_PER_TENANT_MAX: usize = count!(100, model: 2);
 /// Attachments of one tenant's policies.
-pub const ATTACHMENTS_PER_TENANT_MAX: u64 = 10_000;
+pub const ATTACHMENTS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
 /// Topic maps of one tenant.
-pub const TOPIC_MAPS_PER_TENANT_MAX: usize = 10;
+pub const TOPIC_MAPS_PER_TENANT_MAX: usize = count!(10, model: 2);
 /// Statements of one policy.
-pub const STATEMENTS_PER_POLICY_MAX: usize = 100;
+pub const STATEMENTS_PER_POLICY_MAX: usize = count!(100, model: 2);
 /// Bytes of a topic filter in a policy, as it is written.
 pub const PATTERN_BYTES_MAX: usize = 1_024;
 /// Bytes of a template for names or labels of devices.
 pub const TEMPLATE_BYTES_MAX: usize = 256;
 /// Broker nodes and replicas.
-pub const NODES_MAX: u64 = 10_000;
+pub const NODES_MAX: u64 = count!(10_000, model: 3);
 /// Replicas that a cluster can be told to have: more than anybody runs.
-pub const REPLICAS_MAX: usize = 31;
+pub const REPLICAS_MAX: usize = count!(31, model: 3);
 /// Names of broker nodes that are drained.
-pub const DRAINED_MAX: usize = 1_000;
+pub const DRAINED_MAX: usize = count!(1_000, model: 2);
 /// The longest time in which sessions are sent away, milliseconds.
 pub const DRAIN_DURATION_MS_MAX: u64 = 24 * 3_600_000;
 /// Join tokens that have not expired.
-pub const JOIN_TOKENS_MAX: u64 = 1_000;
+pub const JOIN_TOKENS_MAX: u64 = count!(1_000, model: 2);
 /// Administrators.
-pub const ADMINISTRATORS_MAX: u64 = 1_000;
+pub const ADMINISTRATORS_MAX: u64 = count!(1_000, model: 2);
 /// Requests whose outcome is kept, because they may come again.
-pub const REQUESTS_KEPT_MAX: u64 = 1_000_000;
+pub const REQUESTS_KEPT_MAX: u64 = count!(1_000_000, model: 2);
 /// For how long it is kept.
 pub const REQUEST_KEPT_MS: u64 = 24 * 3_600_000;
 /// Browsers that are let in, and links that let one in.
-pub const SIGN_INS_MAX: u64 = 1_000;
+pub const SIGN_INS_MAX: u64 = count!(1_000, model: 2);
 /// Rows of broker nodes in all fences that are kept; the oldest fences go first.
-pub const KEPT_FENCE_NODES_MAX: u64 = 1_000_000;
+pub const KEPT_FENCE_NODES_MAX: u64 = count!(1_000_000, model: 2);
 /// Bytes of an actor's name.
 pub const ACTOR_BYTES_MAX: usize = 256;
 /// Bytes of a comment.
@@ -73,23 +81,28 @@ pub const DISTINGUISHED_NAME_BYTES_MAX: usize = 4_096;
 /// Bytes of sealed keys.
 pub const SEALED_BYTES_MAX: usize = 65_536;
 /// Certificates that may be given with a leaf that is registered.
-pub const COMPANIONS_MAX: usize = 8;
+pub const COMPANIONS_MAX: usize = count!(8, model: 2);
 /// Certificates in one command that links them to an authority.
-pub const LINK_MAX: usize = 10_000;
-/// Certificates that an authority denies one by one, because they were registered before it was trusted. Their event must
-/// fit into one message, as with [`SELECTOR_MATCH_MAX`](crate::selector::SELECTOR_MATCH_MAX).
-pub const LINKED_PER_AUTHORITY_MAX: usize = 50_000;
+pub const LINK_MAX: usize = count!(10_000, model: 2);
+/// Linked certificates that an authority can deny while [`Feature::DurableRevocation`](crate::Feature) is not in use. They
+/// are then denied one by one, and their event must fit into one message.
+pub const LINKED_PER_AUTHORITY_MAX: usize = count!(50_000, model: 2);
+/// Authorities of one tenant, including the deleted ones, which broker nodes keep.
+pub const AUTHORITIES_WITH_DELETED_MAX: usize = count!(1_000, model: 5);
+/// Revoked serial numbers of one tenant that matched no registered certificate.
+pub const REVOKED_SERIALS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
+/// Rows that one repair command examines.
+pub const REPAIR_MAX: usize = count!(1_000, model: 2);
 /// Fingerprints in one report of use.
-pub const USAGE_REPORT_MAX: usize = 1_000;
+pub const USAGE_REPORT_MAX: usize = count!(1_000, model: 2);
 /// Bytes of a setting's value.
 pub const SETTING_BYTES_MAX: usize = 256;
 /// Rows in a page of a list.
-pub const PAGE_SIZE_MAX: usize = 1_000;
+pub const PAGE_SIZE_MAX: usize = count!(1_000, model: 2);
 
 /// `last_used` is not written again within this time.
 pub const LAST_USED_RESOLUTION_MS: u64 = 60_000;
-/// How long after its notAfter a certificate stays in the denied set: longer than the clocks of broker nodes
-/// can plausibly be wrong, because one that is late would let it in again.
+/// How long after its notAfter a certificate stays in the denied set.
 pub const DENIED_AFTER_EXPIRY_MS: u64 = 30 * 24 * 3_600_000;
 /// Rows of the denied set, or requests that are kept, that one command prunes at most.
-pub const PRUNE_MAX: usize = 100;
+pub const PRUNE_MAX: usize = count!(100, model: 2);

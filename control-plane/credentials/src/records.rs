@@ -103,6 +103,10 @@ pub struct Authority {
     /// Of an external one: what becomes of its certificates that are not registered. `None`: they are refused.
     #[n(9)]
     pub first_use: Option<FirstUse>,
+    /// The revision of its last change of state, if [`Feature::DurableRevocation`](crate::Feature) was in use then. A
+    /// deleted authority denies only the certificates that were registered before.
+    #[n(10)]
+    pub changed: Option<Revision>,
 }
 
 impl fmt::Debug for Authority {
@@ -178,17 +182,19 @@ pub struct Certificate {
 /// release registered have none until they are linked.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Registration {
-    /// The certificates that were given with it, from the one that signed it upwards.
+    /// The certificates that were given with it and are on a path above it, nearest first.
     #[n(0)]
     pub companions: Vec<Companion>,
-    /// Authorities whose denial denies it by its fingerprint: sessions may have been admitted before it was known to fall
-    /// with them. The one of its row is among them only if it was linked later.
+    /// The authorities that it is linked to. The one in its row is among them only if it was trusted later.
     #[n(1)]
     pub authorities: Vec<AuthorityName>,
     /// It was registered suspended at this revision, by the rule of its authority. Once its state has changed, that is
     /// history: see [`query::awaits_approval`](crate::query::awaits_approval).
     #[n(2)]
     pub suspended_at: Option<Revision>,
+    /// The revision that registered it, if [`Feature::DurableRevocation`](crate::Feature) was in use then.
+    #[n(3)]
+    pub registered_at: Option<Revision>,
 }
 
 /// An intermediate certificate that came with a leaf.
@@ -445,4 +451,8 @@ pub struct AuditEntry {
     /// SHA-256 over the hash before and the other fields.
     #[cbor(n(11), with = "minicbor::bytes")]
     pub hash: [u8; 32],
+    /// The encoded operation that repeats the entry in a restored cluster; see [`replay`](crate::replay). It is not
+    /// part of the hash, so that released programs can verify the entry.
+    #[cbor(n(12), with = "crate::codec::optional_bytes", has_nil)]
+    pub record: Option<Vec<u8>>,
 }

@@ -5,11 +5,12 @@ use std::fmt;
 use minicbor::{Decode, Encode};
 
 use crate::ids::{CertificateId, Fingerprint, Millis, Serial, TokenId, to_hex};
+use crate::limits::count;
 use crate::names::{AuthorityName, DeviceName, LabelKey, LabelValue, TenantName, Username};
 
 /// Credentials that one command may name. Their event must fit into one message of 4 MiB on the watch stream,
 /// at about 60 bytes each. Tenants and authorities are not expanded and have no such limit.
-pub const SELECTOR_MATCH_MAX: usize = 50_000;
+pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);
 
 /// How an issuer is named.
 #[derive(Clone, PartialEq, Eq, Hash, Encode, Decode)]

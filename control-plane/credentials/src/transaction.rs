@@ -3,6 +3,7 @@
 use minicbor::Encode;
 
 use crate::event::Change;
+use crate::features::Feature;
 use crate::ids::{Millis, Revision};
 use crate::keys;
 use crate::names::{AuthorityName, TenantName};
@@ -62,6 +63,12 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
         Ok(self.get(key)?.is_some())
+    }
+
+    /// Whether an earlier command put a feature in use. Rows that depend on a feature are written only then, so that
+    /// replicas of different releases stay equal.
+    pub(crate) fn uses(&self, feature: Feature) -> Result<bool, ReadError> {
+        query::is_in_use(self, feature)
     }
 
     /// Changes the counts of the cluster.

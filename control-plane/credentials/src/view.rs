@@ -8,158 +8,19 @@
 //! The view holds what is denied, not what exists. A certificate that an authority of ours issued is good unless it
 //! is in the denied set; a registered leaf and a password were looked up by the broker before it asked here.
 
-use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use crate::authority_path::Hierarchy;
 use crate::event::{AuthorityView, Change, Denial, Event, Peer};
 use crate::ids::{Fingerprint, Millis, NodeId, Revision};
-use crate::names::{AuthorityName, DeviceName, NodeName, TenantName};
+use crate::names::{NodeName, TenantName};
 use crate::policy::Policies;
+use crate::principal::Principal;
 use crate::records::{Drained, SealedTicketKeys};
-use crate::settings::{Anonymous, ClientCertificate, Settings};
+use crate::settings::Settings;
 use crate::state::State;
-
-/// Who a connection is, once authenticated.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Principal {
-    /// Where it belongs.
-    pub tenant: TenantName,
-    /// Absent for an anonymous client.
-    pub device: Option<DeviceName>,
-    /// How it proved that in the handshake of the transport.
-    pub credential: Credential,
-    /// The password or token that it has, besides a certificate or instead of one.
-    pub secret: Option<Secret>,
-}
-
-impl Principal {
-    /// Of the certificate that it showed.
-    pub fn certificate(&self) -> Option<Fingerprint> {
-        match &self.credential {
-            Credential::Certificate { fingerprint, .. } => Some(*fingerprint),
-            Credential::Anonymous => None,
-        }
-    }
-
-    /// Of the credentials that it proved to have.
-    pub fn shown(&self) -> impl Iterator<Item = Fingerprint> + use<> {
-        self.certificate().into_iter().chain(self.secret.map(|secret| secret.fingerprint))
-    }
-
-    /// Of its certificate's twin.
-    pub fn twin(&self) -> Option<Fingerprint> {
-        match &self.credential {
-            Credential::Certificate { twin, .. } => *twin,
-            Credential::Anonymous => None,
-        }
-    }
-
-    /// All by which its credentials may be denied: its session falls with each of them.
-    pub fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
-        self.shown().chain(self.twin())
-    }
-
-    /// When the first of its credentials expires.
-    pub fn not_after(&self) -> Option<Millis> {
-        let of_certificate = match &self.credential {
-            Credential::Certificate { not_after, .. } => Some(*not_after),
-            Credential::Anonymous => None,
-        };
-        let of_secret = self.secret.and_then(|secret| secret.not_after);
-        of_certificate.into_iter().chain(of_secret).min()
-    }
-}
-
-/// A credential that a client says, and does not show in the handshake of the transport.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Secret {
-    /// What it is.
-    pub kind: SecretKind,
-    /// Which.
-    pub fingerprint: Fingerprint,
-    /// Valid until, inclusive; `None`: it does not expire.
-    pub not_after: Option<Millis>,
-}
-
-/// What a [`Secret`] is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum SecretKind {
-    /// A password.
-    Password,
-    /// A token.
-    Token,
-}
-
-/// How a connection proved who it is in the handshake of the transport.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Credential {
-    /// Not at all.
-    Anonymous,
-    /// By a client certificate.
-    Certificate {
-        /// Which.
-        fingerprint: Fingerprint,
-        /// Of its [twin](crate::x509::twin), where a chain vouched for it: that may be the one that was issued, and is denied.
-        twin: Option<Fingerprint>,
-        /// Whose chain vouched for it; `None` for a registered leaf.
-        authority: Option<AuthorityName>,
-        /// Valid until, inclusive.
-        not_after: Millis,
-    },
-}
-
-/// Whether a principal may have a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Verdict {
-    /// It may.
-    Allow,
-    /// It may not.
-    Deny(Cause),
-}
-
-/// Why a principal may not have a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Cause {
-    /// The certificate, or its device, is suspended, revoked or deleted.
-    Certificate(State),
-    /// The password, or its device, is suspended, revoked or deleted; suspended is also one that another replaced.
-    Password(State),
-    /// The token, or its device, is suspended, revoked or deleted.
-    Token(State),
-    /// Its authority is suspended or revoked.
-    Authority(State),
-    /// Its tenant is suspended, revoked or deleted.
-    Tenant(State),
-    /// Its authority is not one of ours any more.
-    AuthorityUnknown,
-    /// The certificate or its authority has expired.
-    Expired,
-    /// The token has expired.
-    TokenExpired,
-    /// It has no certificate, and `client_certificate` is required.
-    CertificateRequired,
-    /// It has no credential at all, and `anonymous` is refuse.
-    CredentialRequired,
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Cause::Certificate(state) => write!(f, "certificate {state}"),
-            Cause::Password(state) => write!(f, "password {state}"),
-            Cause::Token(state) => write!(f, "token {state}"),
-            Cause::Authority(state) => write!(f, "authority {state}"),
-            Cause::Tenant(state) => write!(f, "tenant {state}"),
-            Cause::AuthorityUnknown => f.write_str("authority unknown"),
-            Cause::Expired => f.write_str("certificate expired"),
-            Cause::TokenExpired => f.write_str("token expired"),
-            Cause::CertificateRequired => f.write_str("certificate required"),
-            Cause::CredentialRequired => f.write_str("credential required"),
-        }
-    }
-}
 
 /// Whose verdict may have changed: these sessions are to be judged again, and cached look-ups of them are void.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -170,17 +31,25 @@ pub enum Affected {
     Credential(Fingerprint),
     /// Those of a tenant.
     Tenant(TenantName),
-    /// Those of what an authority issued.
-    Authority {
-        /// Where it lives.
-        tenant: TenantName,
-        /// Its name.
-        name: AuthorityName,
-    },
+    /// Those of a tenant's certificates: an authority changed, or a serial number was revoked.
+    Certificates(TenantName),
     /// Whoever depends on a setting.
     Settings,
     /// Another node was removed.
     Node(NodeId),
+}
+
+impl Affected {
+    /// Whether the verdict on a principal may have changed.
+    pub fn concerns(&self, principal: &Principal) -> bool {
+        match self {
+            Affected::All | Affected::Settings => true,
+            Affected::Credential(fingerprint) => principal.fingerprints().any(|own| own == *fingerprint),
+            Affected::Tenant(tenant) => principal.tenant == *tenant,
+            Affected::Certificates(tenant) => principal.tenant == *tenant && principal.certificate().is_some(),
+            Affected::Node(_) => false,
+        }
+    }
 }
 
 /// The read model. Two views of the same state are equal, however they came to it.
@@ -188,9 +57,11 @@ pub enum Affected {
 pub struct View {
     revision: Revision,
     tenants: OrdMap<TenantName, State>,
-    authorities: OrdMap<(TenantName, AuthorityName), AuthorityView>,
-    authority_names: OrdMap<Fingerprint, (TenantName, AuthorityName)>,
+    /// For tenants that have had an authority.
+    hierarchies: OrdMap<TenantName, Arc<Hierarchy>>,
     denied: OrdMap<Fingerprint, Denial>,
+    /// Credentials that expired before this time may be missing from `denied`.
+    horizon: Millis,
     settings: Settings,
     ticket_keys: Option<SealedTicketKeys>,
     peers: OrdMap<NodeId, Peer>,
@@ -240,7 +111,7 @@ impl View {
         vec![Affected::All]
     }
 
-    fn change(&mut self, change: &Change) -> Option<Affected> {
+    pub(crate) fn change(&mut self, change: &Change) -> Option<Affected> {
         match change {
             Change::Denied(denial) => {
                 self.denied.insert(denial.fingerprint, *denial);
@@ -254,13 +125,20 @@ impl View {
             Change::Tenant { name, state: State::Deleted, .. } => {
                 self.tenants.remove(name);
                 self.policies.remove(name);
+                self.hierarchies.remove(name);
                 Some(Affected::Tenant(name.clone()))
             }
             Change::Tenant { name, state, .. } => {
                 self.tenants.insert(name.clone(), *state);
                 Some(Affected::Tenant(name.clone()))
             }
-            Change::Authority(authority) => Some(self.change_authority(authority)),
+            Change::Authority(authority) => {
+                self.change_hierarchy(&authority.tenant, |hierarchy| hierarchy.set_authority(authority.clone()))
+            }
+            Change::SerialRevoked(revoked) => {
+                self.change_hierarchy(&revoked.tenant, |hierarchy| hierarchy.revoke_serial(revoked.clone()))
+            }
+            Change::Horizon(time) => nobody(std::mem::replace(&mut self.horizon, *time)),
             Change::Setting { key, value } => {
                 // A key or value of a newer control plane is none of this build's concern.
                 let before = self.settings.clone();
@@ -313,77 +191,24 @@ impl View {
         None
     }
 
-    fn change_authority(&mut self, authority: &AuthorityView) -> Affected {
-        let name = (authority.tenant.clone(), authority.name.clone());
-        if let Some(before) = self.authorities.remove(&name) {
-            self.authority_names.remove(&before.fingerprint);
-        }
-        if authority.state != State::Deleted {
-            self.authority_names.insert(authority.fingerprint, name.clone());
-            self.authorities.insert(name.clone(), authority.clone());
-        }
-        Affected::Authority { tenant: name.0, name: name.1 }
+    /// A snapshot also has the rows of deleted tenants; they are ignored.
+    fn change_hierarchy(&mut self, tenant: &TenantName, change: impl FnOnce(&mut Hierarchy)) -> Option<Affected> {
+        self.tenants.get(tenant)?;
+        change(Arc::make_mut(self.hierarchies.entry(tenant.clone()).or_default()));
+        Some(Affected::Certificates(tenant.clone()))
     }
 
-    /// Whether a principal may have a session now. The first of these that denies it is the cause: tenant, password or
-    /// token, authority, certificate, expiry, the settings `client_certificate` and `anonymous`.
-    pub fn verdict(&self, principal: &Principal, now: Millis) -> Verdict {
-        match self.judge(principal, now) {
-            Ok(()) => Verdict::Allow,
-            Err(cause) => Verdict::Deny(cause),
-        }
+    pub(crate) fn hierarchy(&self, tenant: &TenantName) -> Option<&Hierarchy> {
+        self.hierarchies.get(tenant).map(Arc::as_ref)
     }
 
-    fn judge(&self, principal: &Principal, now: Millis) -> Result<(), Cause> {
-        let tenant = self.tenants.get(&principal.tenant).copied().unwrap_or(State::Deleted);
-        refuse(tenant, Cause::Tenant)?;
-        if let Some(secret) = &principal.secret {
-            self.judge_secret(secret, now)?;
-        }
-        let Credential::Certificate { fingerprint, twin, authority, not_after } = &principal.credential
-        else {
-            return match (self.settings.client_certificate, self.settings.anonymous) {
-                (ClientCertificate::Required, _) => Err(Cause::CertificateRequired),
-                (_, Anonymous::Refuse) if principal.secret.is_none() => Err(Cause::CredentialRequired),
-                _ => Ok(()),
-            };
-        };
-        let mut not_after = *not_after;
-        if let Some(name) = authority {
-            let key = (principal.tenant.clone(), name.clone());
-            let authority = self.authorities.get(&key).ok_or(Cause::AuthorityUnknown)?;
-            refuse(authority.state, Cause::Authority)?;
-            // Of an external authority's leaf it is the registration that vouches for it.
-            if authority.signs {
-                not_after = not_after.min(authority.not_after);
-            }
-        }
-        let denied = |fingerprint| self.denied.get(fingerprint);
-        if let Some(denial) = denied(fingerprint).or_else(|| denied(twin.as_ref()?)) {
-            return Err(Cause::Certificate(denial.state));
-        }
-        if now > not_after { Err(Cause::Expired) } else { Ok(()) }
+    pub(crate) fn horizon(&self) -> Millis {
+        self.horizon
     }
 
-    fn judge_secret(&self, secret: &Secret, now: Millis) -> Result<(), Cause> {
-        if let Some(denial) = self.denied.get(&secret.fingerprint) {
-            return Err(match secret.kind {
-                SecretKind::Password => Cause::Password(denial.state),
-                SecretKind::Token => Cause::Token(denial.state),
-            });
-        }
-        let is_over = secret.not_after.is_some_and(|not_after| now > not_after);
-        if is_over { Err(Cause::TokenExpired) } else { Ok(()) }
-    }
-
-    /// By tenant and name.
+    /// The authorities that are not deleted, by tenant and name.
     pub fn authorities(&self) -> impl Iterator<Item = &AuthorityView> {
-        self.authorities.values()
-    }
-
-    /// The authority whose certificate has this fingerprint.
-    pub fn authority_by_fingerprint(&self, fingerprint: &Fingerprint) -> Option<&AuthorityView> {
-        self.authorities.get(self.authority_names.get(fingerprint)?)
+        self.hierarchies.values().flat_map(|hierarchy| hierarchy.authorities())
     }
 
     /// The policies of a tenant; `None` where there are none.
@@ -435,8 +260,4 @@ impl View {
 /// A change that concerns no principal, after which nothing asks for what was there before.
 fn nobody<T>(_: T) -> Option<Affected> {
     None
-}
-
-fn refuse(state: State, cause: impl Fn(State) -> Cause) -> Result<(), Cause> {
-    if state.is_denied() { Err(cause(state)) } else { Ok(()) }
 }

@@ -1,6 +1,9 @@
 //! Events and audit entries.
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use revoq_credentials::RevokedSerial;
 use revoq_credentials::settings::format_duration;
 use revoq_proto::v1::change::Change as Wire;
 use revoq_proto::{convert::ConvertError, v1};
@@ -30,7 +33,7 @@ pub struct Event {
 pub struct EventChange {
     /// `denied`, `allowed`, `tenant`, `authority`, `setting`, `registered`, `node_removed`, `peer`, `peer_gone`,
     /// `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`, `topic_map_gone`,
-    /// `drained`, `undrained`, `rebalance`.
+    /// `drained`, `undrained`, `rebalance`, `serial_revoked`, `horizon`.
     pub kind: String,
     /// A fingerprint or a name.
     pub subject: String,
@@ -70,6 +73,11 @@ impl From<Wire> for EventChange {
             Wire::Allowed(allowed) => change("allowed", hex(&allowed.fingerprint), nothing()),
             Wire::Tenant(tenant) => change("tenant", tenant.name, state(tenant.state)),
             Wire::Authority(of) => change("authority", format!("{}/{}", of.tenant, of.name), state(of.state)),
+            Wire::SerialRevoked(of) => {
+                let subject = RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
+                change("serial_revoked", subject, state(v1::State::Revoked.into()))
+            }
+            Wire::HorizonMs(time) => change("horizon", nothing(), Timestamp::from(time).to_string()),
             Wire::Setting(setting) => change("setting", setting.key, setting.value),
             Wire::Registered(of) => change("registered", hex(&of.fingerprint), nothing()),
             Wire::NodeRemoved(removed) => change("node_removed", removed.node.to_string(), nothing()),
@@ -126,6 +134,9 @@ pub struct AuditEntry {
     pub outcome: String,
     pub previous_hash: String,
     pub hash: String,
+    /// The operation that `audit replay` repeats, in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record: Option<String>,
 }
 
 impl From<v1::AuditEntry> for AuditEntry {
@@ -143,6 +154,7 @@ impl From<v1::AuditEntry> for AuditEntry {
             outcome: wire.outcome,
             previous_hash: hex(&wire.previous_hash),
             hash: hex(&wire.hash),
+            record: (!wire.record.is_empty()).then(|| STANDARD.encode(&wire.record)),
         }
     }
 }
@@ -158,7 +170,9 @@ impl TryFrom<AuditEntry> for revoq_credentials::AuditEntry {
                 .map(|hash| hash.0)
                 .map_err(|_| ConvertError::new(field, text, "expected 64 hexadecimal digits"))
         };
+        let record = |text: &String| STANDARD.decode(text).map_err(|_| ConvertError::new("record", text, "expected base64"));
         Ok(revoq_credentials::AuditEntry {
+            record: view.record.as_ref().map(record).transpose()?,
             number: view.number,
             revision: revoq_credentials::Revision(view.revision),
             time: view.time.0.unwrap_or_default(),

@@ -2,10 +2,10 @@
 use prost::Message as _;
 use revoq_credentials::{
     Attachment, AuthorityView, Change, Denial, Drained, Event, Millis, NodeId, Peer, PolicyName, Rebalance,
-    Revision, RevocationReason, SealedTicketKeys, State, TenantName,
+    Revision, RevocationReason, RevokedSerial, SealedTicketKeys, State, TenantName,
 };
 
-use super::values::{fingerprint, parse, revocation_reason, state, to_bytes};
+use super::values::{fingerprint, parse, revocation_reason, serial, state, to_bytes};
 use super::{ConvertError, policies};
 use crate::v1;
 use crate::v1::change::Change as Wire;
@@ -46,6 +46,8 @@ pub fn change_for_broker(
             created_ms: created.0,
         }),
         Change::Authority(authority) => Wire::Authority(authority.into()),
+        Change::SerialRevoked(revoked) => Wire::SerialRevoked(revoked.into()),
+        Change::Horizon(time) => Wire::HorizonMs(time.0),
         Change::Setting { key, value } => {
             Wire::Setting(v1::change::Setting { key: key.clone(), value: value.clone() })
         }
@@ -127,6 +129,8 @@ impl TryFrom<v1::Change> for Change {
                 created: Millis(tenant.created_ms),
             },
             Wire::Authority(authority) => Change::Authority(AuthorityView::try_from(authority)?),
+            Wire::SerialRevoked(revoked) => Change::SerialRevoked((&revoked).try_into()?),
+            Wire::HorizonMs(time) => Change::Horizon(Millis(time)),
             Wire::Setting(setting) => Change::Setting { key: setting.key, value: setting.value },
             Wire::Registered(of) => {
                 Change::Registered(fingerprint("registered.fingerprint", &of.fingerprint)?)
@@ -234,6 +238,7 @@ impl From<&AuthorityView> for v1::Authority {
             created_ms: authority.created.0,
             signs: authority.signs,
             first_use: authority.first_use.as_ref().map(Into::into),
+            changed_revision: authority.changed.unwrap_or_default().0,
         }
     }
 }
@@ -253,6 +258,33 @@ impl TryFrom<v1::Authority> for AuthorityView {
             created: Millis(wire.created_ms),
             signs: wire.signs,
             first_use: wire.first_use.map(TryInto::try_into).transpose()?,
+            changed: (wire.changed_revision != 0).then_some(Revision(wire.changed_revision)),
+        })
+    }
+}
+
+impl From<&RevokedSerial> for v1::RevokedSerial {
+    fn from(revoked: &RevokedSerial) -> v1::RevokedSerial {
+        v1::RevokedSerial {
+            tenant: revoked.tenant.to_string(),
+            issuer: to_bytes(&revoked.issuer),
+            serial: to_bytes(revoked.serial.as_bytes()),
+            issuer_key: to_bytes(&revoked.issuer_key),
+            reason: v1::RevocationReason::from(revoked.reason).into(),
+        }
+    }
+}
+
+impl TryFrom<&v1::RevokedSerial> for RevokedSerial {
+    type Error = ConvertError;
+
+    fn try_from(wire: &v1::RevokedSerial) -> Result<RevokedSerial, ConvertError> {
+        Ok(RevokedSerial {
+            tenant: parse("serial_revoked.tenant", &wire.tenant)?,
+            issuer: wire.issuer.to_vec(),
+            serial: serial("serial_revoked.serial", &wire.serial)?,
+            issuer_key: wire.issuer_key.to_vec(),
+            reason: revocation_reason("serial_revoked.reason", wire.reason)?,
         })
     }
 }
@@ -298,7 +330,16 @@ mod tests {
                     )
                     .expect("valid"),
                 ),
+                changed: Some(Revision(4)),
             }),
+            Change::SerialRevoked(RevokedSerial {
+                tenant: acme(),
+                issuer: vec![0x30, 0],
+                serial: "0x0".parse().expect("valid"),
+                issuer_key: vec![4; 65],
+                reason: RevocationReason::Superseded,
+            }),
+            Change::Horizon(Millis(8)),
             Change::Setting { key: "lease".to_owned(), value: "5s".to_owned() },
             Change::Registered(Fingerprint([5; 32])),
             Change::NodeRemoved(NodeId(7)),

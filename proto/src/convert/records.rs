@@ -281,6 +281,7 @@ impl From<&AuditEntry> for v1::AuditEntry {
             outcome: entry.outcome.clone(),
             previous_hash: to_bytes(&entry.previous_hash),
             hash: to_bytes(&entry.hash),
+            record: to_bytes(entry.record.as_deref().unwrap_or_default()),
         }
     }
 }
@@ -302,6 +303,7 @@ impl TryFrom<v1::AuditEntry> for AuditEntry {
             outcome: wire.outcome,
             previous_hash: array("entry.previous_hash", &wire.previous_hash)?,
             hash: array("entry.hash", &wire.hash)?,
+            record: (!wire.record.is_empty()).then(|| wire.record.to_vec()),
         })
     }
 }

@@ -140,7 +140,7 @@ impl Applied {
                     governed.access.lookups.void_all();
                     governed.sessions.discard(None);
                 }
-                Affected::Tenant(_) | Affected::Authority { .. } => governed.sessions.discard(None),
+                Affected::Tenant(_) | Affected::Certificates(_) => governed.sessions.discard(None),
                 Affected::Settings | Affected::Node(_) => {}
             }
         }

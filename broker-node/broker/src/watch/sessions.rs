@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use revoq_credentials::{Credential, Fingerprint, Principal, SecretKind};
+use revoq_credentials::{Credential, Fingerprint, Principal, RevokedSerial, SecretKind, View};
 use revoq_mqtt::{ClientId, Version};
 use revoq_proto::v1;
 use tokio::sync::mpsc;
@@ -96,7 +96,7 @@ fn disconnect(governed: &Governed, entry: &Entry) -> bool {
 }
 
 fn find(governed: &Governed, filter: Option<&Filter>) -> Vec<Arc<Entry>> {
-    let mut found = Vec::new();
+    let (view, mut found) = (governed.access.view.load_full(), Vec::new());
     let mut take = |entry: &Arc<Entry>| {
         if entry.is_live() {
             found.push(entry.clone());
@@ -113,7 +113,7 @@ fn find(governed: &Governed, filter: Option<&Filter>) -> Vec<Arc<Entry>> {
             found.dedup_by_key(|entry| entry.id);
         }
         Some(filter) => governed.access.registry.each(|entry| {
-            if matches(filter, &entry.principal, &entry.client_id) {
+            if matches(&view, filter, &entry.principal, &entry.client_id) {
                 take(entry);
             }
         }),
@@ -124,12 +124,13 @@ fn find(governed: &Governed, filter: Option<&Filter>) -> Vec<Arc<Entry>> {
 /// Sessions of clients that are away.
 fn count_waiting(governed: &Governed, filter: Option<&Filter>) -> Waiting {
     let Some(Filter::Fingerprints(wanted)) = filter else {
+        let view = governed.access.view.load_full();
         let is_meant = |away: &Away| match filter {
             None => false,
             Some(Filter::TopicMap(map)) => {
                 away.principal.tenant.as_ref() == map.tenant && away.subscriptions.are_below(&map.theirs)
             }
-            Some(filter) => matches(filter, &away.principal, &away.client_id),
+            Some(filter) => matches(&view, filter, &away.principal, &away.client_id),
         };
         return governed.sessions.count(None, &is_meant);
     };
@@ -146,15 +147,16 @@ fn count_waiting(governed: &Governed, filter: Option<&Filter>) -> Waiting {
     all
 }
 
-fn matches(filter: &Filter, principal: &Principal, client_id: &ClientId) -> bool {
+fn matches(view: &View, filter: &Filter, principal: &Principal, client_id: &ClientId) -> bool {
     match filter {
         Filter::All(all) => *all,
         // Nobody knows what connected clients subscribe to but their own tasks.
         Filter::Fingerprints(_) | Filter::TopicMap(_) => false,
         Filter::Tenant(tenant) => principal.tenant.as_ref() == tenant,
         Filter::Authority(authority) => {
-            principal.tenant.as_ref() == authority.tenant && authority_of(principal) == authority.name
+            principal.tenant.as_ref() == authority.tenant && view.is_below(principal, &authority.name)
         }
+        Filter::Serial(serial) => RevokedSerial::try_from(serial).is_ok_and(|serial| view.is_below_serial(principal, &serial)),
         Filter::ClientId(wanted) => client_id.as_bytes() == wanted.as_bytes(),
         Filter::WithoutCertificate(wanted) => *wanted && principal.certificate().is_none(),
         Filter::WithoutCredential(wanted) => *wanted && principal.shown().next().is_none(),

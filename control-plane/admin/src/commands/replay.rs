@@ -17,6 +17,8 @@ use crate::view::View;
 
 /// Entries in one call: it does them one after the other.
 const ENTRIES: usize = 100;
+/// Bytes of records in one call, unless a single record has more. A message has room for them and for the texts.
+const RECORD_BYTES: usize = 1024 * 1024;
 
 /// What the command is given.
 #[derive(Debug, Args)]
@@ -72,11 +74,14 @@ pub(super) async fn run(app: &mut App<'_>, arguments: Replay) -> Result<(), Erro
     let mut replayed = Replayed { until: 0, finished: false, unfinished: Vec::new() };
     let entries = wire(read_exports(&files)?)?;
     let progress = Progress::bar(entries.len() as u64, "audit entries");
-    for (done, entries) in entries.chunks(ENTRIES).enumerate() {
+    let mut done = 0;
+    while done < entries.len() {
+        let entries = next_batch(&entries[done..]);
         let request =
             v1::ReplayRequest { entries: entries.to_vec(), skips_missing: skip_missing, is_complete: false };
         replayed.take(call(&api, request).await?);
-        progress.set((done * ENTRIES + entries.len()) as u64);
+        done += entries.len();
+        progress.set(done as u64);
     }
     drop(progress);
     if finish && replayed.unfinished.is_empty() {
@@ -84,6 +89,15 @@ pub(super) async fn run(app: &mut App<'_>, arguments: Replay) -> Result<(), Erro
         replayed.finished = true;
     }
     app.screen.either(&replayed, || replayed.text())
+}
+
+fn next_batch(entries: &[v1::AuditEntry]) -> &[v1::AuditEntry] {
+    let mut bytes = 0;
+    let fitting = entries.iter().take(ENTRIES).take_while(|entry| {
+        bytes += entry.record.len();
+        bytes <= RECORD_BYTES
+    });
+    &entries[..fitting.count().max(1)]
 }
 
 fn wire(entries: Vec<crate::view::AuditEntry>) -> Result<Vec<v1::AuditEntry>, Error> {

@@ -2,10 +2,12 @@
 
 use crate::audit;
 use crate::command::Command;
+use crate::features::Feature;
 use crate::keys;
 use crate::limits::{ACTOR_BYTES_MAX, AUDIT_TEXT_BYTES_MAX};
 use crate::query::{self, AuditHead};
 use crate::records::AuditEntry;
+use crate::replay;
 use crate::transaction::{Draft, Transaction};
 use revoq_rows::ReadError;
 
@@ -15,8 +17,10 @@ pub(super) fn append(transaction: &mut Transaction<'_>, command: &Command) -> Re
         return Ok(());
     }
     let mut head = query::audit_head(transaction)?.unwrap_or(AuditHead { number: 0, hash: audit::GENESIS });
+    let has_record = drafts[0].outcome.is_empty() && transaction.uses(Feature::DurableRevocation)?;
+    let mut record = has_record.then(|| replay::record(&command.operation, !drafts[0].before.is_empty())).flatten();
     for draft in drafts {
-        let entry = entry(transaction, command, &draft, head);
+        let entry = AuditEntry { record: record.take(), ..entry(transaction, command, &draft, head) };
         transaction.put(keys::audit(entry.number), &entry);
         head = AuditHead { number: entry.number, hash: entry.hash };
     }
@@ -39,6 +43,7 @@ fn entry(transaction: &Transaction<'_>, command: &Command, draft: &Draft, head: 
         outcome: text(if draft.outcome.is_empty() { "ok" } else { &draft.outcome }),
         previous_hash: head.hash,
         hash: audit::GENESIS,
+        record: None,
     };
     entry.hash = audit::hash(&entry);
     entry

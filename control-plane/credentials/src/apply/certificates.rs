@@ -10,60 +10,89 @@ use crate::limits::{CERTIFICATE_BYTES_MAX, CERTIFICATES_PER_DEVICE_MAX, DISTINGU
 use crate::names::{AuthorityName, Labels};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
-use crate::records::{Certificate, Device};
+use crate::records::{Certificate, Device, Registration};
 use crate::selector::Issuer;
 use crate::state::{State, Status};
 use crate::transaction::{Draft, Transaction};
 use crate::x509::normal_form;
 use revoq_rows::ReadError;
 
-use super::{Done, check_length, check_limit, denials, first_use, links, tenants};
+use super::{Done, check_length, check_limit, compromised, denials, first_use, incomplete, links, tenants};
 
 pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewCertificate) -> Result<Done, Error> {
     check_fields(new)?;
     check_validity(transaction, new)?;
     check_owners(transaction, new)?;
+    if let Some(known) = incomplete::completed_by(transaction, new)? {
+        return complete(transaction, new, &known);
+    }
     check_unique(transaction, new)?;
+    compromised::check(transaction, &new.tenant, &new.der)?;
     let device = query::device(transaction, &new.tenant, &new.device)?;
     if let Some(taken) = &new.taken {
         first_use::check(transaction, new, taken, device.as_ref())?;
     }
-    let mut device = match device {
-        Some(device) => device,
-        None => add_device(transaction, new)?,
-    };
-    check_device(&device)?;
-    device.certificates += 1;
-    transaction.put(keys::device(&device.tenant, &device.name), &device);
+    device.as_ref().map_or(Ok(()), check_device)?;
     let certificate = row(transaction, new, first_use::status(new));
-    link(transaction, &certificate, &new.der)?;
-    if let Some(registration) = first_use::registration(transaction, new) {
-        links::add(transaction, &certificate, &registration)?;
-    }
-    announce(transaction, &certificate, &device)
+    insert(transaction, new, &certificate)
 }
 
-/// Adds a certificate whose DER is lost, and which was issued at that time.
-pub(super) fn recall(
+/// Adds a certificate that the lost cluster had added at the time `issued`. Its DER may be missing.
+pub(super) fn restore(
     transaction: &mut Transaction<'_>,
     new: &NewCertificate,
     status: Status,
     issued: Millis,
 ) -> Result<Done, Error> {
     tenants::expect_usable(transaction, &new.tenant)?;
+    if !new.der.is_empty()
+        && let Some(known) = incomplete::completed_by(transaction, new)?
+    {
+        return complete(transaction, new, &known);
+    }
     check_unique(transaction, new)?;
+    let certificate = Certificate { issued, ..row(transaction, new, status) };
+    insert(transaction, new, &certificate)
+}
+
+/// Replaces an incomplete certificate by the whole one. It keeps its id, its state and its times.
+fn complete(transaction: &mut Transaction<'_>, new: &NewCertificate, known: &Certificate) -> Result<Done, Error> {
+    unlink(transaction, known)?;
+    forget(transaction, known);
+    let Certificate { id, issued, first_used, last_used, .. } = *known;
+    let certificate = Certificate { id, issued, first_used, last_used, ..row(transaction, new, known.status) };
+    insert(transaction, new, &certificate)
+}
+
+/// Writes a certificate, its registration, and its device if that is new.
+fn insert(transaction: &mut Transaction<'_>, new: &NewCertificate, certificate: &Certificate) -> Result<Done, Error> {
     let mut device = match query::device(transaction, &new.tenant, &new.device)? {
         Some(device) => device,
         None => add_device(transaction, new)?,
     };
     device.certificates += 1;
     transaction.put(keys::device(&device.tenant, &device.name), &device);
-    let certificate = Certificate { issued, ..row(transaction, new, status) };
-    link(transaction, &certificate, &new.der)?;
-    announce(transaction, &certificate, &device)
+    link(transaction, certificate, &new.der)?;
+    if let Some(registration) = registration(transaction, new)? {
+        links::add(transaction, certificate, &registration)?;
+    }
+    incomplete::note(transaction, certificate)?;
+    announce(transaction, certificate, &device)
 }
 
-/// Tells broker nodes and the audit log of a new certificate. `replay` reads this entry.
+/// The registration row of a new certificate. One that is issued here has none.
+fn registration(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<Option<Registration>, ReadError> {
+    let mut registration = new.registration.clone();
+    if first_use::status(new) != Status::INACTIVE {
+        registration.get_or_insert_default().suspended_at = Some(transaction.revision);
+    }
+    if (registration.is_some() || new.authority.is_none()) && transaction.uses(Feature::DurableRevocation)? {
+        registration.get_or_insert_default().registered_at = Some(transaction.revision);
+    }
+    Ok(registration)
+}
+
+/// Tells broker nodes and the audit log of a new certificate.
 fn announce(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -94,7 +123,7 @@ fn add_device(transaction: &mut Transaction<'_>, new: &NewCertificate) -> Result
     tenants::add_device(transaction, &new.tenant, &new.device, labels, made_by)
 }
 
-fn check_fields(new: &NewCertificate) -> Result<(), Refusal> {
+pub(super) fn check_fields(new: &NewCertificate) -> Result<(), Refusal> {
     check_length("certificate", new.der.len(), CERTIFICATE_BYTES_MAX)?;
     check_length("issuer", new.issuer.len().max(new.issuer_text.len()), DISTINGUISHED_NAME_BYTES_MAX)?;
     check_length("subject", new.subject_text.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
@@ -241,9 +270,15 @@ fn live_keys(certificate: &Certificate) -> [Vec<u8>; 3] {
     let Certificate { id, tenant, device, authority, issued, .. } = certificate;
     [
         keys::with_id(keys::of_device(tenant, device), id),
-        keys::with_id(keys::issued(keys::of_authority(tenant, authority.as_ref()), *issued), id),
+        authority_key(certificate, authority.as_ref()),
         keys::with_id(keys::issued(keys::of_tenant(tenant), *issued), id),
     ]
+}
+
+/// The entry of a certificate in an authority's index by time of issue.
+pub(super) fn authority_key(certificate: &Certificate, authority: Option<&AuthorityName>) -> Vec<u8> {
+    let Certificate { id, tenant, issued, .. } = certificate;
+    keys::with_id(keys::issued(keys::of_authority(tenant, authority), *issued), id)
 }
 
 /// Changes every count of certificates that are not deleted, the device's own aside.
@@ -278,13 +313,17 @@ pub(super) fn set_status(
     Ok(())
 }
 
-/// What follows for the denied set from a certificate, its device, and the authorities that deny it by its fingerprint.
+/// Updates the denied set, and the compromised keys, from a certificate and the status of its device.
 pub(super) fn deny(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
     device: Status,
 ) -> Result<bool, ReadError> {
     let Certificate { fingerprint, status, not_after, .. } = *certificate;
+    if [status, device].into_iter().any(|status| compromised::is_compromised(status, false)) {
+        let der = query::certificate_der(transaction, &certificate.id)?;
+        compromised::note(transaction, &certificate.tenant, &der)?;
+    }
     let above = links::above(transaction, certificate, device)?;
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, above, not_after))
 }
@@ -308,6 +347,7 @@ fn unlink(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Resul
     for key in live_keys(certificate) {
         transaction.delete(key);
     }
+    incomplete::forget(transaction, certificate)?;
     let is_registered = links::remove(transaction, certificate)? || certificate.authority.is_none();
     if is_registered {
         forget(transaction, certificate);

@@ -1,15 +1,16 @@
 //! The denied set: what follows for it from the states, and its pruning.
 
 use crate::event::{Change, Denial};
+use crate::features::Feature;
 use crate::ids::{Fingerprint, Millis};
 use crate::keys;
-use crate::limits::{DENIED_AFTER_EXPIRY_MS, PRUNE_MAX};
+use crate::limits::{DENIED_AFTER_EXPIRY_MS, REPAIR_MAX};
 use crate::query::{self, effective};
 use crate::state::{State, Status};
 use crate::transaction::Transaction;
-use revoq_rows::{ReadError, Reader};
+use revoq_rows::{ReadError, Reader, decode_row};
 
-use super::certificates;
+use super::{certificates, transitions};
 
 /// Of a credential that does not expire.
 pub(super) const WITHOUT_EXPIRY: Millis = Millis(u64::MAX);
@@ -56,16 +57,32 @@ pub(super) fn set(
     Ok(true)
 }
 
-/// Forgets denials of credentials that have long expired, at most [`PRUNE_MAX`]; the certificate goes with it where
-/// it is deleted.
-pub(super) fn prune(transaction: &mut Transaction<'_>) -> Result<(), ReadError> {
+/// Removes the denials of at most `limit` credentials that expired long ago, and the rows of those that are deleted.
+///
+/// Pruning relies on the command's time, which may be wrong. The horizon therefore keeps the pruned credentials out whatever
+/// the clocks say, and the denials are archived so that [`unprune`] can undo the step.
+pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(), ReadError> {
     let from = keys::denied_until(Millis(0));
     let to = keys::denied_until(transaction.time.minus(DENIED_AFTER_EXPIRY_MS));
-    for (key, _) in transaction.scan(&from, &to, PRUNE_MAX)? {
+    let mut pruned = Vec::new();
+    for (key, _) in transaction.scan(&from, &to, limit)? {
         let fingerprint = key
             .last_chunk()
             .map(|bytes| Fingerprint(*bytes))
             .ok_or_else(|| ReadError(format!("key {} has no fingerprint", key.escape_ascii())))?;
+        pruned.extend(query::denied(transaction, &fingerprint)?);
+    }
+    if let Some(last) = pruned.last()
+        && transaction.uses(Feature::DurableRevocation)?
+    {
+        // First in the event, which may reach a broker node in parts.
+        let horizon = query::horizon(transaction)?.max(last.not_after.plus(1));
+        set_horizon(transaction, horizon);
+        for denial in &pruned {
+            transaction.put(keys::pruned(denial.not_after, &denial.fingerprint), denial);
+        }
+    }
+    for Denial { fingerprint, .. } in pruned {
         set(transaction, fingerprint, None)?;
         let certificate = query::row_by_fingerprint(transaction, &fingerprint)?;
         if let Some(certificate) = certificate.filter(|found| found.status.state == State::Deleted) {
@@ -73,4 +90,38 @@ pub(super) fn prune(transaction: &mut Transaction<'_>) -> Result<(), ReadError> 
         }
     }
     Ok(())
+}
+
+/// If the horizon is in the future, restores some of the denials that were pruned too early. After the last one it moves the
+/// horizon back, so that valid credentials that expire before it are accepted again.
+pub(super) fn unprune(transaction: &mut Transaction<'_>) -> Result<(), ReadError> {
+    if query::horizon(transaction)? <= transaction.time {
+        return Ok(());
+    }
+    let horizon = transaction.time.minus(DENIED_AFTER_EXPIRY_MS);
+    let (_, end) = revoq_rows::prefix(keys::table(keys::PRUNED));
+    let archived = transaction.scan(&keys::pruned_until(horizon), &end, REPAIR_MAX)?;
+    let is_last = archived.len() < REPAIR_MAX;
+    for (key, bytes) in archived {
+        let denial: Denial = decode_row(&key, &bytes)?;
+        transaction.delete(key);
+        // The credential may have changed since, and its row knows best.
+        match query::held_by_fingerprint(transaction, &denial.fingerprint)? {
+            Some(credential) => {
+                let device = query::device_status(transaction, credential.tenant(), credential.device())?;
+                transitions::deny(transaction, &credential, device)?
+            }
+            None if query::denied(transaction, &denial.fingerprint)?.is_some() => false,
+            None => set(transaction, denial.fingerprint, Some(denial))?,
+        };
+    }
+    if is_last {
+        set_horizon(transaction, horizon);
+    }
+    Ok(())
+}
+
+fn set_horizon(transaction: &mut Transaction<'_>, horizon: Millis) {
+    transaction.put(keys::horizon(), &horizon);
+    transaction.changes.push(Change::Horizon(horizon));
 }

@@ -1,7 +1,5 @@
 //! Rules of external authorities, and certificates that such a rule registers.
 
-use std::borrow::Cow;
-
 use crate::command::NewCertificate;
 use crate::event::{AuthorityView, Change};
 use crate::first_use::{FirstUse, Taken};
@@ -10,7 +8,7 @@ use crate::keys;
 use crate::names::{AuthorityName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
-use crate::records::{Authority, Device, Registration};
+use crate::records::{Authority, Device};
 use crate::state::{State, Status};
 use crate::transaction::{Draft, Transaction};
 
@@ -115,16 +113,4 @@ pub(super) fn status(new: &NewCertificate) -> Status {
         Some(Taken { needs_approval: true, .. }) => Status::SUSPENDED_UNUSED,
         _ => Status::INACTIVE,
     }
-}
-
-/// What goes with a new certificate that is registered.
-pub(super) fn registration<'a>(
-    transaction: &Transaction<'_>,
-    new: &'a NewCertificate,
-) -> Option<Cow<'a, Registration>> {
-    if status(new) == Status::INACTIVE {
-        return new.registration.as_ref().map(Cow::Borrowed);
-    }
-    let registration = new.registration.clone().unwrap_or_default();
-    Some(Cow::Owned(Registration { suspended_at: Some(transaction.revision), ..registration }))
 }

@@ -1,9 +1,9 @@
-//! Registered certificates, and the authorities that they fall with.
+//! Links from registered certificates to the authorities above them; see [`plan`](crate::plan).
 //!
-//! An authority that was created here or trusted before a leaf was registered stands in the certificate's row, and brokers
-//! judge each session by it. One that was trusted later cannot be known to the sessions of that time: what it denies is
-//! denied by its fingerprint.
+//! Until [`Feature::DurableRevocation`] is in use, broker nodes may know only the authority in a certificate's row. An
+//! authority then denies its linked certificates one by one, by fingerprint.
 
+use crate::features::Feature;
 use crate::ids::CertificateId;
 use crate::keys;
 use crate::limits::{
@@ -49,6 +49,7 @@ pub(super) fn add(
     for key in index_keys(certificate, registration) {
         transaction.mark(key);
     }
+    index_by_time(transaction, certificate)?;
     count(transaction, certificate, registration, |count| count + 1)
 }
 
@@ -62,8 +63,47 @@ pub(super) fn remove(
     for key in index_keys(certificate, &registration) {
         transaction.delete(key);
     }
+    for name in &registration.authorities {
+        unindex_by_time(transaction, certificate, name)?;
+    }
     count(transaction, certificate, &registration, |count| count - 1)?;
     Ok(true)
+}
+
+/// Lists a certificate by its time of issue under every authority that it is linked to.
+pub(super) fn index_by_time(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
+    if transaction.uses(Feature::DurableRevocation)? {
+        for name in query::registration(transaction, &certificate.id)?.unwrap_or_default().authorities {
+            transaction.mark(certificates::authority_key(certificate, Some(&name)));
+        }
+    }
+    Ok(())
+}
+
+/// The entry under the authority of the certificate's row goes with that row.
+fn unindex_by_time(
+    transaction: &mut Transaction<'_>,
+    certificate: &Certificate,
+    name: &AuthorityName,
+) -> Result<(), ReadError> {
+    if certificate.authority.as_ref() != Some(name) && transaction.uses(Feature::DurableRevocation)? {
+        transaction.delete(certificates::authority_key(certificate, Some(name)));
+    }
+    Ok(())
+}
+
+/// Queues an external authority for linking.
+pub(super) fn queue(transaction: &mut Transaction<'_>, authority: &Authority) -> Result<(), ReadError> {
+    let Authority { tenant, name, sealed_key, status, .. } = authority;
+    if sealed_key.is_none() && status.state != State::Deleted && transaction.uses(Feature::DurableRevocation)? {
+        transaction.put(keys::linking(tenant, name), &(tenant, name));
+    }
+    Ok(())
+}
+
+pub(super) fn finish(transaction: &mut Transaction<'_>, tenant: &TenantName, name: &AuthorityName) -> Done {
+    transaction.delete(keys::linking(tenant, name));
+    Done { changed: 1, ..Done::default() }
 }
 
 /// Changes the counts of the authorities that it falls with, but for the one of its row, which counts it by that.
@@ -91,6 +131,9 @@ pub(super) fn above(
     device: Status,
 ) -> Result<Status, ReadError> {
     let mut worst = device;
+    if query::is_in_use(reader, Feature::DurableRevocation)? {
+        return Ok(worst);
+    }
     for name in query::registration(reader, &certificate.id)?.unwrap_or_default().authorities {
         let authority: Option<Authority> = row(reader, &keys::authority(&certificate.tenant, &name))?;
         if let Some(authority) = authority
@@ -116,10 +159,12 @@ pub(super) fn link(
     // One that is deleted as well: what it signed stays denied.
     let authority: Option<Authority> = row(transaction, &keys::authority(tenant, name))?;
     let authority = expect_found(authority, "authority", &path)?;
-    let (from, to) = revoq_rows::prefix(keys::linked(tenant, name));
-    let there_are = transaction.scan(&from, &to, LINKED_PER_AUTHORITY_MAX)?.len() + ids.len();
-    let remedy = "revoke those that were registered before the authority was trusted by label or by time";
-    check_most("linked_per_authority_max", there_are, LINKED_PER_AUTHORITY_MAX, remedy)?;
+    if !transaction.uses(Feature::DurableRevocation)? {
+        let (from, to) = revoq_rows::prefix(keys::linked(tenant, name));
+        let there_are = transaction.scan(&from, &to, LINKED_PER_AUTHORITY_MAX)?.len() + ids.len();
+        let remedy = "revoke those that were registered before the authority was trusted by label or by time";
+        check_most("linked_per_authority_max", there_are, LINKED_PER_AUTHORITY_MAX, remedy)?;
+    }
     let mut done = Done::default();
     for id in ids {
         if link_one(transaction, &authority, id)? { done.changed += 1 } else { done.unchanged += 1 }
@@ -143,6 +188,9 @@ fn link_one(
     };
     let mut registration = query::registration(transaction, id)?.unwrap_or_default();
     let name = &authority.name;
+    if certificate.tenant != authority.tenant && transaction.uses(Feature::DurableRevocation)? {
+        transaction.mark(keys::with_id(keys::overlaps(&authority.tenant, name), id));
+    }
     if certificate.tenant != authority.tenant
         || certificate.status.state == State::Deleted
         || certificate.authority.as_ref() == Some(name)
@@ -162,15 +210,14 @@ fn link_one(
     if !has_owner {
         certificates::adopt(transaction, &mut certificate, name);
     }
-    judge(transaction, &certificate)?;
+    index_by_time(transaction, &certificate)?;
+    update_denial(transaction, &certificate)?;
     Ok(true)
 }
 
-/// What follows for the denied set from the certificate and everything above it.
-fn judge(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
-    let device = query::device(transaction, &certificate.tenant, &certificate.device)?;
-    certificates::deny(transaction, certificate, device.map_or(Status::ACTIVE, |device| device.status))?;
-    Ok(())
+fn update_denial(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
+    let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
+    certificates::deny(transaction, certificate, device).map(drop)
 }
 
 /// Whoever trusts an authority again that was deleted wants its devices back: they fall no more with the deleted one.
@@ -184,16 +231,21 @@ fn leave_deleted(
             registration.authorities.push(name);
         } else {
             transaction.delete(keys::with_id(keys::linked(&certificate.tenant, &name), &certificate.id));
+            unindex_by_time(transaction, certificate, &name)?;
         }
     }
     Ok(())
 }
 
-/// An authority changed its state: so do the denials of what it denies by fingerprint.
+/// Updates the denials of an authority's linked certificates, while broker nodes may need them. The proposer has made sure
+/// that there are at most [`LINKED_PER_AUTHORITY_MAX`].
 pub(super) fn follow(transaction: &mut Transaction<'_>, authority: &Authority) -> Result<(), ReadError> {
+    if transaction.uses(Feature::DurableRevocation)? {
+        return Ok(());
+    }
     let (from, to) = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
     for certificate in rows_of_index(transaction, (from, to), LINKED_PER_AUTHORITY_MAX)? {
-        judge(transaction, &certificate)?;
+        update_denial(transaction, &certificate)?;
     }
     Ok(())
 }

@@ -13,16 +13,20 @@
 mod administrators;
 mod audit_entries;
 mod certificates;
+mod compromised;
 mod denials;
 mod drain;
 mod first_use;
+mod incomplete;
 mod kept_fences;
 mod links;
 mod nodes;
 mod once;
 mod passwords;
 mod policies;
+mod repair;
 mod restore;
+mod serials;
 mod settings;
 mod sign_ins;
 mod tenants;
@@ -34,7 +38,7 @@ use crate::command::{COMMAND_VERSION, Command, Operation};
 use crate::event::Event;
 use crate::ids::{CertificateId, NodeId, Revision, TokenId};
 use crate::keys;
-use crate::limits::ACTOR_BYTES_MAX;
+use crate::limits::{ACTOR_BYTES_MAX, PRUNE_MAX};
 use crate::outcome::{Error, Outcome, Refusal};
 use crate::query;
 use crate::transaction::{Draft, Transaction};
@@ -98,12 +102,13 @@ fn attempt(reader: &dyn Reader, revision: Revision, command: &Command) -> Result
 
 fn perform(transaction: &mut Transaction<'_>, command: &Command) -> Result<Done, Error> {
     check(transaction, command)?;
+    put_in_use(transaction, command)?;
     if command.once.is_some() {
         once::make_room(transaction)?;
     }
     let mut done = carry_out(transaction, &command.operation)?;
     if is_about_credentials(&command.operation) {
-        denials::prune(transaction)?;
+        denials::prune(transaction, PRUNE_MAX)?;
         done.announce |= !transaction.changes.is_empty();
     }
     Ok(done)
@@ -173,6 +178,10 @@ fn carry_out(transaction: &mut Transaction<'_>, operation: &Operation) -> Result
         Operation::NoteReplay { until, is_complete } => restore::note(transaction, *until, *is_complete),
         Operation::SignIn { step } => sign_ins::step(transaction, step),
         Operation::KeepFences { fences, until } => kept_fences::keep(transaction, fences, *until),
+        Operation::Repair {} => repair::step(transaction),
+        Operation::FinishLinking { tenant, authority } => Ok(links::finish(transaction, tenant, authority)),
+        Operation::RevokeSerial { serial, comment } => serials::revoke(transaction, serial, comment),
+        Operation::RestoreCertificate { certificate, issued } => restore::certificate(transaction, certificate, *issued),
     }
 }
 
@@ -207,7 +216,6 @@ fn check(transaction: &Transaction<'_>, command: &Command) -> Result<(), Error> 
 }
 
 fn finish(mut transaction: Transaction<'_>, command: &Command, done: &Done) -> Result<Applied, ReadError> {
-    put_in_use(&mut transaction, command)?;
     audit_entries::append(&mut transaction, command)?;
     let event = done.announce.then(|| Event {
         revision: transaction.revision,

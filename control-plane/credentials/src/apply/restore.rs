@@ -2,6 +2,7 @@
 
 use crate::audit;
 use crate::command::NewCertificate;
+use crate::features::Feature;
 use crate::ids::{Millis, NodeId, Revision};
 use crate::keys;
 use crate::outcome::{Error, Refusal};
@@ -12,7 +13,7 @@ use crate::state::Status;
 use crate::transaction::{Draft, Transaction};
 use crate::x509;
 
-use super::{Done, certificates, nodes, settings};
+use super::{Done, certificates, first_use, nodes, settings};
 
 /// The lost cluster may have given numbers to nodes after the backup: they are not given again.
 const NUMBERS_SKIPPED: u64 = 1_000_000;
@@ -48,7 +49,7 @@ pub(super) fn restore(
     Ok(Done { node: Some(id), ..Done::one() })
 }
 
-/// Adds a certificate that was issued or registered after the backup, so that it is denied when its device is.
+/// Adds a certificate that was issued or registered after the backup, from the text of its audit entry.
 pub(super) fn recall(
     transaction: &mut Transaction<'_>,
     recalled: &RecalledCertificate,
@@ -56,9 +57,10 @@ pub(super) fn recall(
     expect_restored(transaction)?;
     let RecalledCertificate { tenant, authority, .. } = recalled;
     let authority = authority.as_ref().map(|name| query::authority(transaction, tenant, name)).transpose()?;
-    // Of what others issued, only the certificate itself tells the issuer's name.
-    let ours = authority.flatten().filter(|authority| authority.sealed_key.is_some());
-    let issuer = ours.and_then(|authority| x509::parse(&authority.der).ok());
+    // An external authority is only the likely issuer: an intermediate may stand between it and the certificate.
+    let guesses = transaction.uses(Feature::DurableRevocation)?;
+    let issuer = authority.flatten().filter(|authority| guesses || authority.sealed_key.is_some());
+    let issuer = issuer.and_then(|authority| x509::parse(&authority.der).ok());
     let (issuer, issuer_text) =
         issuer.map(|issuer| (issuer.subject, issuer.subject_text)).unwrap_or_default();
     let new = NewCertificate {
@@ -78,7 +80,14 @@ pub(super) fn recall(
         taken: None,
     };
     let status = if recalled.is_suspended { Status::SUSPENDED_UNUSED } else { Status::INACTIVE };
-    certificates::recall(transaction, &new, status, recalled.issued)
+    certificates::restore(transaction, &new, status, recalled.issued)
+}
+
+/// Adds a certificate that was issued or registered after the backup, from the record of its audit entry.
+pub(super) fn certificate(transaction: &mut Transaction<'_>, new: &NewCertificate, issued: Millis) -> Result<Done, Error> {
+    expect_restored(transaction)?;
+    certificates::check_fields(new)?;
+    certificates::restore(transaction, new, first_use::status(new), issued)
 }
 
 /// Notes how far the lost cluster's audit log is in force here. Once that is all there is, devices are let in.

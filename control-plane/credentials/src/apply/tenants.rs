@@ -1,10 +1,11 @@
 //! Creating tenants, authorities and devices.
 
 use crate::event::{AuthorityView, Change};
+use crate::features::Feature;
 use crate::ids::Fingerprint;
 use crate::keys;
 use crate::limits::{
-    AUTHORITIES_PER_TENANT_MAX, CERTIFICATE_BYTES_MAX, LABELS_PER_DEVICE_MAX, SEALED_BYTES_MAX, TENANTS_MAX,
+    AUTHORITIES_PER_TENANT_MAX, AUTHORITIES_WITH_DELETED_MAX, CERTIFICATE_BYTES_MAX, LABELS_PER_DEVICE_MAX, SEALED_BYTES_MAX, TENANTS_MAX,
 };
 use crate::names::{AuthorityName, DeviceName, Labels, TenantName};
 use crate::outcome::{Error, Refusal};
@@ -12,9 +13,9 @@ use crate::query::{self, expect_found, row};
 use crate::records::{Authority, Device, Tenant};
 use crate::state::{State, Status};
 use crate::transaction::{Draft, Transaction};
-use revoq_rows::ReadError;
+use revoq_rows::{ReadError, Reader};
 
-use super::{Done, check_length, check_limit, first_use, policies};
+use super::{Done, check_length, check_limit, compromised, first_use, links, policies};
 
 const NAMES_ARE_NOT_USED_TWICE: &str = "it was deleted, and names are not used twice; give another name";
 
@@ -43,11 +44,12 @@ pub(super) fn create_authority(
 ) -> Result<Done, Error> {
     check_authority(transaction, authority)?;
     let Authority { tenant, name, fingerprint, .. } = authority;
-    let authority = Authority { status: Status::ACTIVE, created: transaction.time, ..authority.clone() };
+    let authority = Authority { status: Status::ACTIVE, created: transaction.time, changed: None, ..authority.clone() };
     transaction.put(keys::authority(tenant, name), &authority);
     transaction.put(keys::authority_fingerprint(fingerprint), &(tenant, name));
     transaction.count(|counts| counts.authorities += 1)?;
     transaction.count_tenant(tenant, |counts| counts.authorities += 1)?;
+    links::queue(transaction, &authority)?;
     transaction.changes.push(Change::Authority(AuthorityView::from(&authority)));
     created(transaction, format!("authority {tenant}/{name}"), format!("fingerprint {fingerprint}"));
     Ok(Done::one())
@@ -82,6 +84,13 @@ fn check_authority(transaction: &Transaction<'_>, authority: &Authority) -> Resu
         let remedy =
             format!("it is authority {}/{}; a certificate decides the tenant", other.tenant, other.name);
         return Err(Refusal::exists("authority with fingerprint", fingerprint, remedy).into());
+    }
+    compromised::check(transaction, tenant, &authority.der)?;
+    if transaction.uses(Feature::DurableRevocation)? {
+        let (from, to) = revoq_rows::prefix(keys::authorities(tenant));
+        let there_were = transaction.scan(&from, &to, AUTHORITIES_WITH_DELETED_MAX)?.len() as u64;
+        let remedy = "deleted authorities count too, so use another tenant";
+        check_limit("authorities_with_deleted_max", there_were, AUTHORITIES_WITH_DELETED_MAX as u64, remedy)?;
     }
     let there_are = query::tenant_counts(transaction, tenant)?.authorities;
     let remedy = "delete authorities of the tenant that are not used";

@@ -1,6 +1,7 @@
 //! Transitions of credentials, devices, authorities and tenants.
 
 use crate::event::{AuthorityView, Change};
+use crate::features::Feature;
 use crate::held::Held;
 use crate::keys;
 use crate::limits::COMMENT_BYTES_MAX;
@@ -13,7 +14,7 @@ use crate::state::{IllegalTransition, State, Status, Transition};
 use crate::transaction::{Draft, Transaction};
 use revoq_rows::ReadError;
 
-use super::{Done, certificates, check_length, links, passwords, policies, tenants, tokens};
+use super::{Done, certificates, check_length, compromised, links, passwords, policies, tenants, tokens};
 
 pub(super) fn change(
     transaction: &mut Transaction<'_>,
@@ -37,7 +38,7 @@ pub(super) fn change(
     Ok(done)
 }
 
-fn detail(transition: Transition, done: &Done, comment: &str) -> String {
+pub(super) fn detail(transition: Transition, done: &Done, comment: &str) -> String {
     let mut parts = vec![format!("{} changed, {} unchanged", done.changed, done.unchanged)];
     if let Transition::Revoke(reason) = transition {
         parts.push(format!("reason {reason}"));
@@ -96,6 +97,12 @@ fn change_authority(
     let before = authority.status.state;
     authority.status = authority.status.apply(transition).map_err(|error| illegal(&subject, error))?;
     let state = authority.status.state;
+    if transaction.uses(Feature::DurableRevocation)? {
+        authority.changed = Some(transaction.revision);
+    }
+    if compromised::is_compromised(authority.status, true) {
+        compromised::note(transaction, &authority.tenant, &authority.der)?;
+    }
     let below = query::authority_count(transaction, &authority.tenant, &authority.name)?;
     if state == State::Deleted {
         authority.sealed_key = None;
@@ -140,7 +147,7 @@ fn change_device(
 }
 
 /// What follows for the denied set from a credential and its device.
-fn deny(transaction: &mut Transaction<'_>, credential: &Held, device: Status) -> Result<bool, ReadError> {
+pub(super) fn deny(transaction: &mut Transaction<'_>, credential: &Held, device: Status) -> Result<bool, ReadError> {
     match credential {
         Held::Certificate(certificate) => certificates::deny(transaction, certificate, device),
         Held::Password(password) => passwords::deny(transaction, password, device),
@@ -192,7 +199,7 @@ fn change_credentials(
                     draft.after = status.state.to_string();
                     draft.subject = one(selector, &credential);
                 }
-                let device = device_status(transaction, &credential)?;
+                let device = query::device_status(transaction, credential.tenant(), credential.device())?;
                 set_status(transaction, credential, status, device)?;
                 done.changed += 1;
             }
@@ -217,10 +224,4 @@ fn one(selector: &Selector, credential: &Held) -> String {
         Selector::Id(_) | Selector::Password { .. } | Selector::Token(_) => credential.to_string(),
         other => format!("{credential}, selected as {other}"),
     }
-}
-
-/// Of a credential's device; of one that is deleted, whose credentials are too, it does not matter.
-fn device_status(transaction: &Transaction<'_>, credential: &Held) -> Result<Status, Error> {
-    let device = query::device(transaction, credential.tenant(), credential.device())?;
-    Ok(device.map_or(Status::ACTIVE, |device| device.status))
 }

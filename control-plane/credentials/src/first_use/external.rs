@@ -1,8 +1,7 @@
 //! Which external authority takes a certificate at its first use.
 
-use std::collections::HashMap;
-
 use super::NotTaken;
+use crate::authority_path::{AuthorityIndex, PathCertificate};
 use crate::event::AuthorityView;
 use crate::ids::Millis;
 use crate::limits::COMPANIONS_MAX;
@@ -26,37 +25,27 @@ impl Newcomer {
 }
 
 /// The external authorities of all tenants, by their subjects.
-#[derive(Debug, Clone, Default)]
-pub struct ExternalAuthorities {
-    all: Vec<AuthorityView>,
-    /// Where in `all`, the one that ends last first: an authority that was renewed with its old key before the old one.
-    by_subject: HashMap<Vec<u8>, Vec<usize>>,
-}
+#[derive(Debug, Default)]
+pub struct ExternalAuthorities(AuthorityIndex);
 
 impl ExternalAuthorities {
     /// Those among some authorities.
     pub fn among(authorities: impl Iterator<Item = AuthorityView>) -> ExternalAuthorities {
-        let all: Vec<_> = authorities.filter(|authority| !authority.signs).collect();
-        let mut by_subject: HashMap<_, Vec<usize>> = HashMap::new();
-        for (index, authority) in all.iter().enumerate() {
-            if let Ok(parsed) = x509::parse(&authority.der) {
-                by_subject.entry(parsed.subject).or_default().push(index);
-            }
-        }
-        for namesakes in by_subject.values_mut() {
-            namesakes.sort_by_key(|index| std::cmp::Reverse(all[*index].not_after));
-        }
-        ExternalAuthorities { all, by_subject }
+        ExternalAuthorities(AuthorityIndex::new(authorities.filter(|authority| !authority.signs)))
     }
 
     /// Whether these are the external ones among some authorities.
     pub fn are_those_of<'a>(&self, authorities: impl Iterator<Item = &'a AuthorityView>) -> bool {
-        authorities.filter(|authority| !authority.signs).eq(&self.all)
+        authorities.filter(|authority| !authority.signs).eq(self.all())
     }
 
     /// Whether any takes certificates at their first use.
     pub fn take_any(&self) -> bool {
-        self.all.iter().any(|authority| authority.first_use.is_some())
+        self.all().any(|authority| authority.first_use.is_some())
+    }
+
+    fn all(&self) -> impl Iterator<Item = &AuthorityView> {
+        self.0.nodes().iter().map(|node| &node.authority)
     }
 
     /// The authority that takes a certificate: the nearest above it, if it has a rule for that.
@@ -65,7 +54,7 @@ impl ExternalAuthorities {
     /// Why none does.
     pub fn taker(&self, newcomer: &Newcomer, now: Millis) -> Result<&AuthorityView, NotTaken> {
         let leaf = x509::parse(&newcomer.leaf)?;
-        let above = self.above(newcomer, &leaf);
+        let above = self.above(newcomer);
         let nearest = above.first().filter(|nearest| nearest.first_use.is_some());
         let nearest = *nearest.ok_or(NotTaken::NotRegistered)?;
         if let Some(other) = above.iter().find(|other| other.tenant != nearest.tenant) {
@@ -84,25 +73,10 @@ impl ExternalAuthorities {
     }
 
     /// All that signed a certificate, or one above it, the nearest first.
-    fn above(&self, newcomer: &Newcomer, leaf: &Parsed) -> Vec<&AuthorityView> {
-        let mut found: Vec<&AuthorityView> = Vec::new();
-        let mut unused: Vec<&[u8]> = newcomer.intermediates.iter().map(Vec::as_slice).collect();
-        let mut signed = vec![(newcomer.leaf.as_slice(), leaf.issuer.clone())];
-        let mut at = 0;
-        while let Some((der, issuer)) = signed.get(at).cloned() {
-            at += 1;
-            let namesakes = self.by_subject.get(&issuer).into_iter().flatten().map(|index| &self.all[*index]);
-            let authorities: Vec<_> = namesakes
-                .filter(|authority| !found.iter().any(|known| known.fingerprint == authority.fingerprint))
-                .filter(|authority| x509::is_signed_by(der, &authority.der))
-                .collect();
-            let intermediates = unused.extract_if(.., |signer| x509::is_signed_by(der, signer));
-            let signers = authorities.iter().map(|authority| authority.der.as_slice()).chain(intermediates);
-            let signers = signers.filter_map(|der| Some((der, x509::parse(der).ok()?.issuer)));
-            signed.extend(signers.collect::<Vec<_>>());
-            found.extend(authorities);
-        }
-        found
+    fn above(&self, newcomer: &Newcomer) -> Vec<&AuthorityView> {
+        let Some(leaf) = PathCertificate::new(&newcomer.leaf) else { return Vec::new() };
+        let offered: Vec<_> = newcomer.intermediates.iter().filter_map(|der| PathCertificate::new(der)).collect();
+        self.0.above(&leaf, &offered, None).authorities.into_iter().map(|node| &node.authority).collect()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Reads of certificates.
 
+use crate::features::Feature;
 use crate::ids::{CertificateId, Fingerprint, Serial};
 use crate::keys;
-use crate::limits::CERTIFICATES_PER_DEVICE_MAX;
+use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, PAGE_SIZE_MAX};
 use crate::names::{AuthorityName, DeviceName, TenantName};
 use crate::records::{Authority, Certificate, Device, Tenant};
 use crate::selector::{Issuer, SELECTOR_MATCH_MAX};
@@ -11,14 +12,14 @@ use crate::x509::{normal_form, reversed};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::{self, Page, PageToken};
-use super::{denied, registration, row};
+use super::{is_in_use, registration, row};
 
 /// Which certificates a list holds. Those deleted are in none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateFilter {
     /// Of a device.
     pub device: Option<DeviceName>,
-    /// Of an authority.
+    /// Below an authority.
     pub authority: Option<AuthorityName>,
     /// Whose own state this is.
     pub state: Option<State>,
@@ -63,18 +64,6 @@ pub fn certificate_by_fingerprint(
     row_by_fingerprint(reader, fingerprint)?.map(|certificate| with_der(reader, certificate)).transpose()
 }
 
-/// The authority whose end is also the end of a credential's sessions. Passwords and tokens have none. Neither has a certificate that
-/// another one has replaced: the device comes back to its session with the new one.
-pub fn authority_of_sessions(
-    reader: &dyn Reader,
-    fingerprint: &Fingerprint,
-) -> Result<Option<AuthorityName>, ReadError> {
-    if denied(reader, fingerprint)?.is_some_and(|denial| denial.state == State::Revoked) {
-        return Ok(None);
-    }
-    Ok(row_by_fingerprint(reader, fingerprint)?.and_then(|certificate| certificate.authority))
-}
-
 /// The certificates of this issuer and serial number; as [`certificate_by_id`].
 pub fn certificates_by_serial(
     reader: &dyn Reader,
@@ -110,7 +99,12 @@ pub fn list_certificates(
     };
     page::list(reader, prefix, size, token, |key, _| {
         let certificate = row_by_id(reader, &id_behind(key)?)?;
-        let wanted = filter.authority.is_none() || filter.authority == certificate.authority;
+        let wanted = match &filter.authority {
+            Some(name) if certificate.authority.as_ref() != Some(name) => {
+                registration(reader, &certificate.id)?.is_some_and(|linked| linked.authorities.contains(name))
+            }
+            _ => true,
+        };
         let wanted = wanted && filter.state.is_none_or(|state| state == certificate.status.state);
         wanted.then(|| with_der(reader, certificate)).transpose()
     })
@@ -165,8 +159,25 @@ pub fn standing(reader: &dyn Reader, certificate: &Certificate) -> Result<Standi
 }
 
 fn with_der(reader: &dyn Reader, mut certificate: Certificate) -> Result<Certificate, ReadError> {
-    certificate.der = reader.get(&keys::certificate_der(&certificate.id))?.unwrap_or_default();
+    certificate.der = certificate_der(reader, &certificate.id)?;
     Ok(certificate)
+}
+
+/// Empty if the certificate is gone, or was restored without it.
+pub(crate) fn certificate_der(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<u8>, ReadError> {
+    Ok(reader.get(&keys::certificate_der(id))?.unwrap_or_default())
+}
+
+/// A page of the certificates that an index names and that are not deleted, without their DER.
+pub(crate) fn indexed(
+    reader: &dyn Reader,
+    prefix: Vec<u8>,
+    token: Option<&PageToken>,
+) -> Result<Page<Certificate>, ReadError> {
+    page::list(reader, prefix, PAGE_SIZE_MAX, token, |key, _| {
+        let certificate: Option<Certificate> = row(reader, &keys::certificate(&id_behind(key)?))?;
+        Ok(certificate.filter(|certificate| certificate.status.state != State::Deleted))
+    })
 }
 
 /// The row of an index entry; it is there, or the store is inconsistent.
@@ -210,7 +221,9 @@ pub(super) fn rows_of_device(
     tenant: &TenantName,
     device: &DeviceName,
 ) -> Result<Vec<Certificate>, ReadError> {
-    let most = usize::try_from(CERTIFICATES_PER_DEVICE_MAX).unwrap_or(usize::MAX);
+    // A replay that skips missing entries can leave a device with more than the limit. Earlier releases stop at the limit.
+    let reads_all = is_in_use(reader, Feature::DurableRevocation)?;
+    let most = if reads_all { usize::MAX } else { CERTIFICATES_PER_DEVICE_MAX as usize };
     rows_of_index(reader, revoq_rows::prefix(keys::of_device(tenant, device)), most)
 }
 

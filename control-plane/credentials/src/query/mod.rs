@@ -3,6 +3,7 @@
 //! Lists come in pages of at most [`PAGE_SIZE_MAX`]; a page token is where the next page begins, so that rows which
 //! are added or removed meanwhile neither repeat nor hide others.
 
+mod admissions;
 mod certificates;
 mod kept_fences;
 mod page;
@@ -12,10 +13,12 @@ mod select;
 mod sign_ins;
 mod snapshot;
 mod tokens;
+mod upkeep;
 
 use minicbor::{Decode, Encode};
 
 use crate::event::{AuthorityView, Denial};
+use crate::features::Feature;
 use crate::first_use::ExternalAuthorities;
 use crate::held::Held;
 use crate::ids::{CertificateId, Fingerprint, Millis, NodeId};
@@ -32,15 +35,18 @@ use crate::records::{
 };
 use crate::restored::Restored;
 use crate::settings::{self, Settings};
-use crate::state::State;
+use crate::state::{State, Status};
+pub use admissions::Admissions;
+pub(crate) use admissions::chain;
 pub use certificates::{
-    CertificateFilter, IssuedBy, Standing, authority_of_sessions, awaits_approval,
+    CertificateFilter, IssuedBy, Standing, awaits_approval,
     certificate_by_fingerprint, certificate_by_id, certificates_by_serial, certificates_of_device,
     certificates_of_issuer, effective, list_certificates, standing,
 };
-pub(crate) use certificates::{row_by_fingerprint, rows_of_index};
+pub(crate) use certificates::{certificate_der, indexed, row_by_fingerprint, rows_of_index};
 pub(crate) use kept_fences::oldest_kept_fences;
 pub use kept_fences::{kept_fence, kept_fences};
+pub(crate) use page::successor;
 pub use page::{Page, PageToken};
 pub use passwords::{PasswordFilter, list_passwords, password, password_by_fingerprint, passwords_of_device};
 pub use policies::{
@@ -53,6 +59,8 @@ pub use select::{Selection, select};
 pub use sign_ins::{sign_in, sign_ins};
 pub use snapshot::{SnapshotCursor, snapshot};
 pub use tokens::{TokenFilter, list_tokens, token, token_by_id, tokens_of_device};
+pub(crate) use upkeep::{Repair, horizon, repair};
+pub use upkeep::{is_linked, is_migrated, needs_repair, next_to_link};
 
 /// How many rows there are, those deleted not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -239,9 +247,19 @@ pub fn list_authorities(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<
 
 /// The external authorities of all tenants.
 pub fn external_authorities(reader: &dyn Reader) -> Result<ExternalAuthorities, ReadError> {
+    Ok(ExternalAuthorities::among(all_authorities(reader)?.into_iter()))
+}
+
+/// The authorities of all tenants that are not deleted.
+pub fn all_authorities(reader: &dyn Reader) -> Result<Vec<AuthorityView>, ReadError> {
     let authorities: Vec<Authority> = rows(reader, keys::table(keys::AUTHORITIES), usize::MAX)?;
-    let there_are = authorities.iter().filter(|authority| authority.status.state != State::Deleted);
-    Ok(ExternalAuthorities::among(there_are.map(AuthorityView::from)))
+    let present = authorities.iter().filter(|authority| authority.status.state != State::Deleted);
+    Ok(present.map(AuthorityView::from).collect())
+}
+
+/// The status of a credential's device. If the device is deleted, so is the credential, and the status does not matter.
+pub(crate) fn device_status(reader: &dyn Reader, tenant: &TenantName, name: &DeviceName) -> Result<Status, ReadError> {
+    Ok(device(reader, tenant, name)?.map_or(Status::ACTIVE, |device| device.status))
 }
 
 /// A device.
@@ -357,6 +375,11 @@ pub fn registration(
     certificate: &CertificateId,
 ) -> Result<Option<Registration>, ReadError> {
     row(reader, &keys::registration(certificate))
+}
+
+/// Whether a command has put a feature in use.
+pub fn is_in_use(reader: &dyn Reader, feature: Feature) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::feature(feature.name()))?.is_some())
 }
 
 /// The names of the features in use; see [`features`](crate::features).

@@ -4,13 +4,13 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::ids::{hex_bytes, to_hex};
-use crate::limits::PAGE_SIZE_MAX;
+use crate::limits::{PAGE_SIZE_MAX, count};
 use crate::names::NameError;
 use revoq_rows::{ReadError, Reader};
 
 /// Rows that a page looks at, for each row that it may hold, before it ends early: a filter that matches little
 /// costs many short calls rather than one long one.
-const LOOK_FACTOR: usize = 20;
+const LOOK_FACTOR: usize = count!(20, model: 2);
 
 /// A part of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub(super) fn list<T>(
 }
 
 /// The first key after this one.
-pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     let mut next = key.to_vec();
     next.push(0);
     next

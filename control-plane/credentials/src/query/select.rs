@@ -3,6 +3,7 @@
 use crate::held::Held;
 use crate::ids::Fingerprint;
 use crate::keys;
+use crate::limits::count;
 use crate::names::{DeviceName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::records::{Authority, Certificate, Device, Tenant};
@@ -126,7 +127,7 @@ fn held_by(reader: &dyn Reader, tenant: &TenantName, device: &DeviceName) -> Res
 
 /// The credentials of the devices that an index of labels names; stops after the first too many.
 fn with_label(reader: &dyn Reader, tenant: &TenantName, prefix: Vec<u8>) -> Result<Vec<Held>, ReadError> {
-    const DEVICES_AT_ONCE: usize = 1_000;
+    const DEVICES_AT_ONCE: usize = count!(1_000, model: 2);
     let (mut from, to) = revoq_rows::prefix(prefix);
     let mut found = Vec::new();
     loop {

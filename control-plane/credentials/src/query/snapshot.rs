@@ -1,13 +1,14 @@
 //! The snapshot: the changes from which a broker builds its view.
 
 use crate::event::{AuthorityView, Change, Peer};
+use crate::ids::Millis;
 use crate::keys;
 use crate::records::{Authority, Tenant};
 use crate::state::State;
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::successor;
-use super::{drained, nodes, settings, ticket_keys};
+use super::{drained, horizon, nodes, settings, ticket_keys};
 
 /// Where the next part of a snapshot begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +21,7 @@ pub struct SnapshotCursor {
 enum Table {
     Tenants,
     Authorities,
+    RevokedSerials,
     Denied,
     Policies,
     Attachments,
@@ -37,6 +39,7 @@ impl Table {
         match self {
             Table::Tenants => keys::TENANTS,
             Table::Authorities => keys::AUTHORITIES,
+            Table::RevokedSerials => keys::REVOKED_SERIALS,
             Table::Denied => keys::DENIED,
             Table::Policies => keys::POLICIES,
             Table::Attachments => keys::ATTACHMENTS,
@@ -47,7 +50,8 @@ impl Table {
     fn next(self) -> Option<Table> {
         match self {
             Table::Tenants => Some(Table::Authorities),
-            Table::Authorities => Some(Table::Denied),
+            Table::Authorities => Some(Table::RevokedSerials),
+            Table::RevokedSerials => Some(Table::Denied),
             Table::Denied => Some(Table::Policies),
             Table::Policies => Some(Table::Attachments),
             Table::Attachments => Some(Table::TopicMaps),
@@ -55,7 +59,7 @@ impl Table {
         }
     }
 
-    /// What a row is to a broker; what is deleted is nothing.
+    /// What a row is to a broker; a deleted tenant is nothing.
     fn change(self, key: &[u8], bytes: &[u8]) -> Result<Option<Change>, ReadError> {
         Ok(match self {
             Table::Tenants => {
@@ -63,11 +67,8 @@ impl Table {
                 let change = Change::Tenant { name, state: status.state, created };
                 (status.state != State::Deleted).then_some(change)
             }
-            Table::Authorities => {
-                let authority: Authority = decode_row(key, bytes)?;
-                let change = Change::Authority(AuthorityView::from(&authority));
-                (authority.status.state != State::Deleted).then_some(change)
-            }
+            Table::Authorities => Some(Change::Authority(AuthorityView::from(&decode_row::<Authority>(key, bytes)?))),
+            Table::RevokedSerials => Some(Change::SerialRevoked(decode_row(key, bytes)?)),
             Table::Denied => Some(Change::Denied(decode_row(key, bytes)?)),
             Table::Policies => Some(Change::Policy(keys::tenant_of(key)?, decode_row(key, bytes)?)),
             Table::TopicMaps => Some(Change::TopicMap(keys::tenant_of(key)?, decode_row(key, bytes)?)),
@@ -119,5 +120,7 @@ fn unpaged(reader: &dyn Reader) -> Result<Vec<Change>, ReadError> {
     let peers = nodes.iter().filter_map(Peer::of).map(Change::Peer);
     let drained = drained(reader)?.into_iter().map(Change::Drained);
     let ticket_keys = ticket_keys(reader)?.map(Change::TicketKeys);
-    Ok(settings.chain(ticket_keys).chain(peers).chain(drained).collect())
+    // Broker nodes that do not know this change never get it: the horizon moves only once its feature is in use.
+    let horizon = Some(horizon(reader)?).filter(|time| *time > Millis(0)).map(Change::Horizon);
+    Ok(settings.chain(horizon).chain(ticket_keys).chain(peers).chain(drained).collect())
 }

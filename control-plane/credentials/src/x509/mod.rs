@@ -5,10 +5,12 @@ mod device_uri;
 mod fields;
 mod key;
 mod name;
+mod outline;
 mod path;
 mod signature;
 mod spellings;
 mod twin;
+mod version_1;
 
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -25,8 +27,10 @@ pub use fields::{Field, Fields};
 pub use key::{KEYS_TAKEN, Key};
 pub use name::{name_text, name_text_of, value_text};
 pub(crate) use name::{normal_form, reversed};
+pub use outline::{Outline, key_id};
 pub use path::verify_path;
 pub use signature::is_signed_by;
+pub(crate) use signature::is_signed_with;
 pub use spellings::{spellings, without_label};
 pub use twin::twin;
 

@@ -5,7 +5,11 @@ use std::time::Duration;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, Error, KeyUsage};
 
+use super::{Outline, parse, version_1};
 use crate::ids::Millis;
+
+pub(super) const ABOVE_EXPIRED: &str = "a certificate above it has expired";
+pub(super) const ABOVE_NOT_VALID_YET: &str = "a certificate above it is not valid yet";
 
 /// Verifies the path from a leaf through intermediate certificates to an authority (all DER). Unlike
 /// [`is_signed_by`](super::is_signed_by) it tells whom to trust: weak signatures, constraints that are broken, certificates of
@@ -19,9 +23,22 @@ pub fn verify_path(
     authority: &[u8],
     now: Millis,
 ) -> Result<(), String> {
+    let verify = if parse(leaf).is_ok_and(|leaf| leaf.version == 1) { version_1::verify_path } else { verify_version_3 };
+    let all: Vec<&[u8]> = intermediates.iter().map(Vec::as_slice).collect();
+    // `webpki` ignores key usage, so it is offered only the certificates that may sign others.
+    let mut signers = all.clone();
+    signers.retain(|der| Outline::of(der).is_some_and(|outline| outline.may_sign_certificates));
+    verify(leaf, &signers, authority, now).map_err(|problem| {
+        if signers.len() < all.len() && verify(leaf, &all, authority, now).is_ok() {
+            return "the key usage of an intermediate certificate lacks keyCertSign".to_owned();
+        }
+        problem
+    })
+}
+
+fn verify_version_3(leaf: &[u8], intermediates: &[&[u8]], authority: &[u8], now: Millis) -> Result<(), String> {
     let [leaf, authority] = [leaf, authority].map(CertificateDer::from);
-    let intermediates: Vec<_> =
-        intermediates.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
+    let intermediates: Vec<_> = intermediates.iter().copied().map(CertificateDer::from).collect();
     let verify = || {
         let anchors = [webpki::anchor_from_trusted_cert(&authority)?];
         let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
@@ -35,8 +52,8 @@ pub fn verify_path(
         Error::RequiredEkuNotFoundContext(_) => {
             "its extended key usage excludes client authentication".to_owned()
         }
-        Error::CertExpired { .. } => "a certificate above it has expired".to_owned(),
-        Error::CertNotValidYet { .. } => "a certificate above it is not valid yet".to_owned(),
+        Error::CertExpired { .. } => ABOVE_EXPIRED.to_owned(),
+        Error::CertNotValidYet { .. } => ABOVE_NOT_VALID_YET.to_owned(),
         other => other.to_string(),
     })
 }

@@ -4,6 +4,8 @@ use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
+use super::Outline;
+
 /// What authorities sign with, weak kinds included: this tells who signed, and not whom to trust. The usual ones first.
 static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
     &signature::ECDSA_P256_SHA256_ASN1,
@@ -34,15 +36,13 @@ static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
 /// Whether one certificate (DER) was signed by the key of another, and names it as its issuer. Names alone do not tell: an
 /// authority that is renewed with a new key keeps its name.
 pub fn is_signed_by(certificate: &[u8], signer: &[u8]) -> bool {
-    let (Ok((_, certificate)), Ok((_, signer))) =
-        (X509Certificate::from_der(certificate), X509Certificate::from_der(signer))
-    else {
-        return false;
-    };
-    let key = &signer.public_key().subject_public_key.data;
+    let (Some(signed), Some(signer)) = (Outline::of(certificate), Outline::of(signer)) else { return false };
+    signed.issuer == signer.subject && is_signed_with(certificate, &signer.public_key)
+}
+
+/// Whether a public key, as in [`Outline`], verifies the signature of a DER certificate.
+pub(crate) fn is_signed_with(certificate: &[u8], key: &[u8]) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
     let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
-    let verifies = |algorithm: &&'static dyn VerificationAlgorithm| {
-        UnparsedPublicKey::new(*algorithm, key).verify(signed, signature).is_ok()
-    };
-    certificate.issuer().as_raw() == signer.subject().as_raw() && ALGORITHMS.iter().any(verifies)
+    ALGORITHMS.iter().any(|algorithm| UnparsedPublicKey::new(*algorithm, key).verify(signed, signature).is_ok())
 }

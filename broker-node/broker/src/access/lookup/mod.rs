@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::metrics::counter::Counter;
 use revoq_credentials::{
-    AuthorityName, CertificateId, Credential, DeviceName, Fingerprint, Millis, Newcomer, NotTaken, Principal,
-    State, TenantName,
+    AuthorityName, CertificateId, Chain, Credential, DeviceName, Fingerprint, Millis, Newcomer, NotTaken,
+    PathCertificate, Principal, Revision, State, TenantName,
 };
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::v1;
@@ -32,6 +32,8 @@ type Client = v1::node_client::NodeClient<Channel>;
 const KEPT_MS: u64 = 300_000;
 /// The same for what is not registered.
 const KEPT_UNKNOWN_MS: u64 = 5_000;
+/// Intermediate certificates that principals can share. Beyond that, principals hold copies.
+const INTERMEDIATES_MAX: usize = 1_024;
 /// So long a look-up waits for its turn.
 const TURN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// A look-up is given up after this.
@@ -77,6 +79,7 @@ pub(crate) struct LookUps {
     /// Those that would have been one too many.
     refused: Counter,
     cache: Cached<Found>,
+    intermediates: Intermediates,
     /// By the key that a username is looked up by.
     passwords: Cached<Arc<FoundPassword>>,
     users: Cached<KeptUser>,
@@ -84,6 +87,9 @@ pub(crate) struct LookUps {
     /// Counted up with each event about a credential.
     changes: AtomicU64,
 }
+
+/// Intermediate certificates by fingerprint. Sharing one saves memory, and its signature is verified once for all sessions.
+type Intermediates = Cache<Arc<PathCertificate>>;
 
 /// What was found, until when (boot clock).
 struct Cached<T> {
@@ -101,6 +107,7 @@ impl LookUps {
             under_way: Semaphore::new(limits.lookups_max.min(Semaphore::MAX_PERMITS)),
             refused,
             cache: Cached::new(limits.lookups_cached_max),
+            intermediates: Cache::new(INTERMEDIATES_MAX),
             passwords: Cached::new(limits.lookups_cached_max),
             users: Cached::new(limits.lookups_cached_max),
             details: Cached::new(limits.lookups_cached_max),
@@ -149,7 +156,7 @@ impl LookUps {
         let request = v1::LookUpRequest { fingerprint: fingerprint.0.to_vec().into() };
         let call = |mut client: Client, request| async move { client.look_up(request).await };
         let what = format!("certificate {fingerprint}");
-        self.ask(&what, request, call, |response| read(fingerprint, response)).await
+        self.ask(&what, request, call, |response| read(fingerprint, response, &self.intermediates)).await
     }
 
     async fn ask_to_register(
@@ -161,7 +168,7 @@ impl LookUps {
         let request = v1::FirstUseRequest { chain: chain.map(|der| der.clone().into()).collect() };
         let call = |mut client: Client, request| async move { client.first_use(request).await };
         let what = format!("first use of certificate {fingerprint}");
-        self.ask(&what, request, call, |response| read(fingerprint, response)).await
+        self.ask(&what, request, call, |response| read(fingerprint, response, &self.intermediates)).await
     }
 
     /// Asks the control plane. `what` is for the log; `read` gives `None` for an answer that makes no sense.
@@ -215,6 +222,12 @@ impl Found {
     fn kept_ms(&self) -> u64 {
         match self {
             Found::Unknown | Found::NotTaken { .. } => KEPT_UNKNOWN_MS,
+            // An upgraded replica gives a better answer.
+            Found::Registered(Principal { credential: Credential::Certificate { chain: Some(chain), .. }, .. })
+                if chain.is_partial =>
+            {
+                KEPT_UNKNOWN_MS
+            }
             _ => KEPT_MS,
         }
     }
@@ -256,7 +269,7 @@ impl<T: Clone> Cached<T> {
 }
 
 /// `None`: the answer makes no sense.
-fn read(fingerprint: Fingerprint, response: v1::LookUpResponse) -> Option<Found> {
+fn read(fingerprint: Fingerprint, response: v1::LookUpResponse, shared: &Intermediates) -> Option<Found> {
     let effective = response.effective();
     let Some(certificate) = response.certificate else {
         if response.refusal.is_empty() {
@@ -283,12 +296,31 @@ fn read(fingerprint: Fingerprint, response: v1::LookUpResponse) -> Option<Found>
                 "" => None,
                 name => Some(name.parse::<AuthorityName>().ok()?),
             };
-            let not_after = Millis(certificate.not_after_ms);
-            let credential = Credential::Certificate { fingerprint, twin: None, authority, not_after };
+            let (not_before, not_after) = (Millis(certificate.not_before_ms), Millis(certificate.not_after_ms));
+            let chain = Some(Arc::new(chain(&certificate.der, response.path, shared)?));
+            let credential = Credential::Certificate { fingerprint, twin: None, authority, chain, not_before, not_after };
             let device = Some(device);
             Some(Found::Registered(Principal { tenant, device, credential, secret: None }))
         }
     }
+}
+
+fn chain(leaf: &[u8], path: Option<v1::look_up_response::Path>, shared: &Intermediates) -> Option<Chain> {
+    let Some(path) = path else { return Some(Chain { is_partial: true, ..Chain::of_leaf(leaf) }) };
+    let intermediate = |der: &[u8]| {
+        let fingerprint = Fingerprint::of(der);
+        shared.find(&fingerprint).or_else(|| {
+            let certificate = Arc::new(PathCertificate::new(der)?);
+            shared.keep(fingerprint, Arc::clone(&certificate));
+            Some(certificate)
+        })
+    };
+    Some(Chain {
+        intermediates: path.intermediates.iter().map(|der| intermediate(der)).collect::<Option<_>>()?,
+        authorities: path.authorities.iter().map(|name| name.parse().ok()).collect::<Option<_>>()?,
+        registered: Revision(path.registered_revision),
+        ..Chain::of_leaf(leaf)
+    })
 }
 
 #[cfg(test)]
@@ -310,13 +342,16 @@ mod tests {
 
     #[test]
     fn answers_are_read() {
+        let read = |fingerprint, response| read(fingerprint, response, &Cache::new(1));
         let Some(Found::Registered(principal)) = read(ONE, response(v1::State::Inactive)) else {
             panic!("an inactive certificate authenticates");
         };
         assert_eq!(principal.tenant.as_ref(), "t");
+        let chain = Some(Arc::new(Chain { is_partial: true, ..Chain::default() }));
+        let (not_before, not_after) = (Millis(0), Millis(9));
         assert_eq!(
             principal.credential,
-            Credential::Certificate { fingerprint: ONE, twin: None, authority: None, not_after: Millis(9) }
+            Credential::Certificate { fingerprint: ONE, twin: None, authority: None, chain, not_before, not_after }
         );
         assert_eq!(read(ONE, response(v1::State::Suspended)), Some(Found::Denied(State::Suspended)));
         assert_eq!(read(ONE, v1::LookUpResponse::default()), Some(Found::Unknown));

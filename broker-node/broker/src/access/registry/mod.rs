@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use revoq_credentials::{Affected, Credential, Fingerprint, Principal};
+use revoq_credentials::{Affected, Fingerprint, Principal};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -147,14 +147,14 @@ impl Registry {
                 }
                 // Not about principals.
                 Affected::Node(_) => {}
-                Affected::All | Affected::Settings | Affected::Tenant(_) | Affected::Authority { .. } => {
+                Affected::All | Affected::Settings | Affected::Tenant(_) | Affected::Certificates(_) => {
                     broad.push(one);
                 }
             }
         }
         if !broad.is_empty() {
             self.each(|entry| {
-                if broad.iter().any(|one| names(one, &entry.principal))
+                if broad.iter().any(|one| one.concerns(&entry.principal))
                     && let Some(why) = judge(&entry.principal)
                 {
                     swept.shut(entry, why);
@@ -234,18 +234,5 @@ impl Registry {
 
     fn fingerprint_shard(&self, fingerprint: &Fingerprint) -> &ByFingerprint {
         &self.by_fingerprint[usize::from(fingerprint.0[0]) % SHARDS]
-    }
-}
-
-/// Can a change of this kind concern this principal?
-fn names(affected: &Affected, principal: &Principal) -> bool {
-    match affected {
-        Affected::All | Affected::Settings => true,
-        Affected::Tenant(tenant) => principal.tenant == *tenant,
-        Affected::Authority { tenant, name } => {
-            principal.tenant == *tenant
-                && matches!(&principal.credential, Credential::Certificate { authority: Some(authority), .. } if authority == name)
-        }
-        Affected::Credential(_) | Affected::Node(_) => false,
     }
 }

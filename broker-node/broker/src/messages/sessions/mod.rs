@@ -188,32 +188,14 @@ impl Sessions {
     }
 
     fn ends(&self, principal: &Principal) -> bool {
-        ends(&self.view.load(), principal, clock::now().millis())
-    }
-}
-
-/// Is a session of this principal not to be kept, because a credential of it, its authority or its tenant is gone for good? A
-/// suspension leaves the session as it is. So does the end of a certificate that another one has replaced, and then that of
-/// its authority too: the device comes back with the new one.
-fn ends(view: &View, principal: &Principal, now: Millis) -> bool {
-    let denied = |fingerprint: Fingerprint| view.denied(&fingerprint);
-    if principal.fingerprints().filter_map(denied).any(|denial| denial.state.ends_sessions(denial.reason)) {
-        return true;
-    }
-    let is_replaced =
-        || principal.certificate().and_then(denied).is_some_and(|denial| denial.state == State::Revoked);
-    // A password that is denied would hide what is said of the others.
-    match view.verdict(&Principal { secret: None, ..principal.clone() }, now) {
-        Verdict::Deny(Cause::Tenant(state)) => state.ends_sessions(None),
-        Verdict::Deny(Cause::Authority(state)) => state.ends_sessions(None) && !is_replaced(),
-        Verdict::Deny(_) | Verdict::Allow => false,
+        self.view.load().ends_session(principal)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use revoq_credentials::{
-        AuthorityName, Change, Credential, Denial, RevocationReason, Secret, SecretKind, TenantName,
+        AuthorityName, Change, Credential, Denial, Millis, State, RevocationReason, Secret, SecretKind, TenantName,
     };
 
     use super::*;
@@ -262,7 +244,7 @@ mod tests {
             (vec![authority(State::Active), denied(CERTIFICATE, State::Deleted, None)], true),
         ] {
             let view = view(changes.clone());
-            assert_eq!(ends(&view, &principal(), Millis(1)), expected, "{changes:?}");
+            assert_eq!(view.ends_session(&principal()), expected, "{changes:?}");
         }
     }
 }

@@ -154,6 +154,8 @@ impl Trust {
                 fingerprint,
                 twin: x509::twin(der).map(|twin| Fingerprint::of(&twin)),
                 authority: Some(voucher.name),
+                chain: None,
+                not_before: parsed.not_before,
                 // A session does not outlive the authority either.
                 not_after: parsed.not_after.min(voucher.not_after),
             };

@@ -83,6 +83,7 @@ fn is_for_now(cause: &Cause) -> bool {
 fn refusal(cause: &Cause) -> CertificateError {
     match cause {
         Cause::Expired => CertificateError::Expired,
+        Cause::NotYetValid => CertificateError::NotValidYet,
         Cause::AuthorityUnknown => CertificateError::UnknownIssuer,
         Cause::Certificate(_) | Cause::Authority(_) | Cause::Tenant(_) => CertificateError::Revoked,
         _ => CertificateError::ApplicationVerificationFailure,

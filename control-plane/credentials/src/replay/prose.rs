@@ -1,7 +1,7 @@
-//! What an entry of the audit log asks for once more in a cluster that was restored from a backup of before.
+//! Reads the text of audit entries that have no record.
 //!
-//! The log names things, and holds no keys, passwords or policies. So every denial can be redone, and whatever it needs: devices, tenants,
-//! and certificates as far as their fingerprints. What cannot is told to the operator.
+//! Releases before format 3 wrote this text, so it never changes. It lacks a certificate's DER and often its authority;
+//! [`plan::precautions`](crate::plan::precautions) makes up for that.
 
 use crate::command::Operation;
 use crate::ids::{Fingerprint, Millis, NodeId};
@@ -11,52 +11,13 @@ use crate::restored::RecalledCertificate;
 use crate::selector::{Issuer, Selector};
 use crate::state::{RevocationReason, State, Transition};
 
-/// Actions that concern the lost cluster's nodes and sessions alone, or follow from others.
-const PASSING: [&str; 21] = [
-    "activate",
-    "authority.link",
-    "cluster.resize",
-    "console.link",
-    "console.sign-in",
-    "console.sign-out",
-    "initialize",
-    "messages.found",
-    "node.address",
-    "node.drain",
-    "node.join",
-    "node.rebalance",
-    "node.undrain",
-    "replay",
-    "restore",
-    "retained.delete",
-    "session.disconnect",
-    "session.purge",
-    "ticket-keys.rotate",
-    "token.create",
-    "cluster.backup",
-];
-
-/// What follows from an entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Redo {
-    /// To be done now.
-    pub operation: Option<Operation>,
-    /// Something of it is gone, and people have to do it again.
-    pub is_lost: bool,
+/// The selector of a suspension, revocation or deletion, whether it succeeded or not.
+pub(crate) fn denied(entry: &AuditEntry) -> Option<Selector> {
+    matches!(entry.action.as_str(), "suspend" | "revoke" | "delete").then(|| selector(&entry.subject))?
 }
 
-/// What follows from an entry.
-#[must_use]
-pub fn redo(entry: &AuditEntry) -> Redo {
-    if entry.outcome != "ok" || PASSING.contains(&entry.action.as_str()) {
-        return Redo { operation: None, is_lost: false };
-    }
-    let operation = operation(entry);
-    let is_lost = operation.is_none() || entry.action == "password.set";
-    Redo { operation, is_lost }
-}
-
-fn operation(entry: &AuditEntry) -> Option<Operation> {
+/// The operation that repeats an entry, as far as its text allows.
+pub(crate) fn operation(entry: &AuditEntry) -> Option<Operation> {
     let AuditEntry { action, subject, before, after, detail, .. } = entry;
     Some(match action.as_str() {
         "suspend" => transition(subject, Transition::Suspend)?,
@@ -89,7 +50,7 @@ fn operation(entry: &AuditEntry) -> Option<Operation> {
 }
 
 fn transition(subject: &str, transition: Transition) -> Option<Operation> {
-    let comment = "from the lost cluster's audit log".to_owned();
+    let comment = super::COMMENT.to_owned();
     Some(Operation::Transition { selector: selector(subject)?, transition, comment })
 }
 

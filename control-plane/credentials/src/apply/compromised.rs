@@ -1,0 +1,41 @@
+//! Compromised keys: a tenant cannot certify, register or trust one again.
+
+use crate::features::Feature;
+use crate::keys;
+use crate::names::TenantName;
+use crate::outcome::{Error, Refusal};
+use crate::state::{RevocationReason, Status};
+use crate::transaction::Transaction;
+use crate::x509::key_id;
+use revoq_rows::ReadError;
+
+/// Whether a status says that the private key is in the wrong hands.
+pub(super) fn is_compromised(status: Status, is_authority: bool) -> bool {
+    match status.reason {
+        Some(RevocationReason::KeyCompromise) => true,
+        // For a device certificate, this reason is about its issuer's key.
+        Some(RevocationReason::CaCompromise) => is_authority,
+        _ => false,
+    }
+}
+
+/// Remembers the key of a DER certificate.
+pub(super) fn note(transaction: &mut Transaction<'_>, tenant: &TenantName, der: &[u8]) -> Result<(), ReadError> {
+    if transaction.uses(Feature::DurableRevocation)?
+        && let Some(key) = key_id(der)
+    {
+        transaction.mark(keys::compromised_key(tenant, &key));
+    }
+    Ok(())
+}
+
+/// Refuses a DER certificate whose key is compromised.
+pub(super) fn check(transaction: &Transaction<'_>, tenant: &TenantName, der: &[u8]) -> Result<(), Error> {
+    match key_id(der) {
+        Some(key) if transaction.exists(&keys::compromised_key(tenant, &key))? => {
+            let problem = format!("was revoked as compromised in tenant {tenant}");
+            Err(Refusal::precondition("this key", problem, "generate a new key pair").into())
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,40 @@
+//! Revoking a serial number that no registered certificate has.
+
+use crate::authority_path::RevokedSerial;
+use crate::event::Change;
+use crate::keys;
+use crate::limits::{
+    CERTIFICATE_BYTES_MAX, COMMENT_BYTES_MAX, DISTINGUISHED_NAME_BYTES_MAX, REVOKED_SERIALS_PER_TENANT_MAX,
+};
+use crate::outcome::{Error, Refusal};
+use crate::query::{self, expect_found, row};
+use crate::state::{State, Transition};
+use crate::transaction::{Draft, Transaction};
+
+use super::{Done, check_length, check_limit, transitions};
+
+pub(super) fn revoke(
+    transaction: &mut Transaction<'_>,
+    revoked: &RevokedSerial,
+    comment: &str,
+) -> Result<Done, Error> {
+    check_length("comment", comment.len(), COMMENT_BYTES_MAX)?;
+    check_length("issuer", revoked.issuer.len(), DISTINGUISHED_NAME_BYTES_MAX)?;
+    check_length("issuer key", revoked.issuer_key.len(), CERTIFICATE_BYTES_MAX)?;
+    expect_found(query::tenant(transaction, &revoked.tenant)?, "tenant", revoked.tenant.as_str())?;
+    let (key, subject) = (keys::revoked_serial(revoked), revoked.to_string());
+    if transaction.exists(&key)? {
+        return Err(Refusal::Illegal { subject, from: State::Revoked, to: State::Revoked }.into());
+    }
+    let count_key = keys::revoked_serial_count(&revoked.tenant);
+    let count: u64 = row(transaction, &count_key)?.unwrap_or_default();
+    let remedy = "register the certificate and revoke it then, or revoke its authority";
+    check_limit("revoked_serials_per_tenant_max", count, REVOKED_SERIALS_PER_TENANT_MAX, remedy)?;
+    transaction.put(count_key, &(count + 1));
+    transaction.put(key, revoked);
+    transaction.changes.push(Change::SerialRevoked(revoked.clone()));
+    let done = Done::one();
+    let detail = transitions::detail(Transition::Revoke(revoked.reason), &done, comment);
+    transaction.entries.push(Draft { subject, after: State::Revoked.to_string(), detail, ..Draft::default() });
+    Ok(done)
+}

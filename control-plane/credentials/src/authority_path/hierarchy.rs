@@ -1,0 +1,199 @@
+//! The authorities and revoked serial numbers of one tenant.
+
+use std::fmt;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::walk::{AuthorityNode, Matching, Walk};
+use super::{Chain, PathCertificate, RevokedSerial};
+use crate::event::AuthorityView;
+use crate::ids::{Fingerprint, Serial};
+use crate::names::{AuthorityName, TenantName};
+use crate::state::State;
+
+/// The reason why a certificate is denied from above.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PathDenial {
+    /// An authority on its path is suspended, revoked or deleted.
+    Authority {
+        /// The tenant of the certificate and the authority.
+        tenant: TenantName,
+        /// The authority.
+        name: AuthorityName,
+        /// The authority's state.
+        state: State,
+    },
+    /// Its own serial number is revoked.
+    Serial(RevokedSerial),
+    /// The serial number of a CA certificate on its path is revoked.
+    IssuerSerial(RevokedSerial),
+    /// Its chain is [partial](Chain::is_partial), and something that may be on its path is denied.
+    Undecided,
+}
+
+impl PathDenial {
+    /// The effective state of the certificate.
+    pub fn state(&self) -> State {
+        match self {
+            PathDenial::Authority { state, .. } => *state,
+            PathDenial::Serial(_) | PathDenial::IssuerSerial(_) => State::Revoked,
+            PathDenial::Undecided => State::Suspended,
+        }
+    }
+
+    /// Whether persistent sessions end too.
+    pub(crate) fn ends_sessions(&self) -> bool {
+        match self {
+            PathDenial::Serial(revoked) => State::Revoked.ends_sessions(Some(revoked.reason)),
+            other => other.state().ends_sessions(None),
+        }
+    }
+}
+
+impl fmt::Display for PathDenial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PathDenial::Authority { tenant, name, .. } => write!(f, "authority {tenant}/{name}"),
+            PathDenial::Serial(revoked) | PathDenial::IssuerSerial(revoked) => revoked.fmt(f),
+            PathDenial::Undecided => f.write_str("an authority that may be on its path"),
+        }
+    }
+}
+
+/// A tenant's authorities and revoked serial numbers. Deleted authorities stay, because certificates that were registered
+/// below them stay denied.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Hierarchy {
+    /// Sorted by name.
+    nodes: Vec<Arc<AuthorityNode>>,
+    /// By the SHA-256 of the issuer's name and the serial number, then by the issuer's key.
+    serials: OrdMap<(Fingerprint, Serial), OrdMap<Vec<u8>, RevokedSerial>>,
+}
+
+impl Hierarchy {
+    pub(crate) fn set_authority(&mut self, authority: AuthorityView) {
+        let position = self.position(&authority.name);
+        let node = Arc::new(AuthorityNode::new(authority));
+        match position {
+            Ok(position) => self.nodes[position] = node,
+            Err(position) => self.nodes.insert(position, node),
+        }
+    }
+
+    pub(crate) fn revoke_serial(&mut self, revoked: RevokedSerial) {
+        let key = (Fingerprint::of(&revoked.issuer), revoked.serial.clone());
+        self.serials.entry(key).or_default().insert(revoked.issuer_key.clone(), revoked);
+    }
+
+    /// The authorities that are not deleted, by name.
+    pub(crate) fn authorities(&self) -> impl Iterator<Item = &AuthorityView> {
+        self.nodes.iter().map(|node| &node.authority).filter(|authority| authority.state != State::Deleted)
+    }
+
+    /// An authority, deleted or not.
+    pub(crate) fn authority(&self, name: &AuthorityName) -> Option<&AuthorityView> {
+        self.node(name).map(|node| &node.authority)
+    }
+
+    /// The worst denial on the path of a certificate. `issuer` is its nearest authority; without a chain, the only one.
+    pub(crate) fn denial(
+        &self,
+        tenant: &TenantName,
+        issuer: Option<&AuthorityName>,
+        chain: Option<&Chain>,
+    ) -> Option<PathDenial> {
+        let denied = |name: &AuthorityName, state: State| {
+            state.is_denied().then(|| PathDenial::Authority { tenant: tenant.clone(), name: name.clone(), state })
+        };
+        let Some(chain) = chain else {
+            return denied(issuer?, self.authority(issuer?).map_or(State::Deleted, |issuer| issuer.state));
+        };
+        let linked = || issuer.into_iter().chain(&chain.authorities);
+        if let Some(missing) = linked().find(|name| self.node(name).is_none()) {
+            return denied(missing, State::Deleted);
+        }
+        let worst = |matching| {
+            let walk = self.walk(issuer, chain, matching);
+            let in_force = walk.authorities.iter().filter(|node| {
+                let AuthorityView { name, state, changed, .. } = &node.authority;
+                let was_below = || linked().any(|linked| linked == name) || *changed > Some(chain.registered);
+                *state != State::Deleted || (was_below() && !self.is_trusted_again(node))
+            });
+            let authorities = in_force.filter_map(|node| denied(&node.authority.name, node.authority.state));
+            let serials = walk.certificates.iter().filter_map(|on_path| self.serial_denial(chain, on_path, matching));
+            // The first of the worst.
+            authorities.chain(serials).min_by_key(|denial| std::cmp::Reverse(denial.state()))
+        };
+        // Signatures are verified only if a denial is found by name.
+        let found = worst(Matching::Name).and_then(|_| worst(Matching::Signature));
+        found.or_else(|| (chain.is_partial && self.has_unlisted_denial()).then_some(PathDenial::Undecided))
+    }
+
+    /// The authorities on the path of a certificate that are not deleted, starting with `issuer`.
+    pub(crate) fn path<'a>(&'a self, issuer: Option<&AuthorityName>, chain: &'a Chain) -> Vec<&'a AuthorityView> {
+        let found = self.walk(issuer, chain, Matching::Signature).authorities.into_iter();
+        found.map(|node| &node.authority).filter(|authority| authority.state != State::Deleted).collect()
+    }
+
+    /// Whether a certificate on the path has this issuer and serial number.
+    pub(crate) fn has_on_path(&self, issuer: Option<&AuthorityName>, chain: &Chain, serial: &RevokedSerial) -> bool {
+        let name = Fingerprint::of(&serial.issuer);
+        [Matching::Name, Matching::Signature].into_iter().all(|matching| {
+            self.walk(issuer, chain, matching).certificates.iter().any(|certificate| {
+                let outline = &certificate.outline;
+                (outline.issuer, outline.serial.as_ref()) == (name, Some(&serial.serial))
+                    && has_issuer_key(certificate, serial, matching)
+            })
+        })
+    }
+
+    fn walk<'a>(&'a self, issuer: Option<&AuthorityName>, chain: &'a Chain, matching: Matching) -> Walk<'a, 'a> {
+        let named = |subject| self.nodes.iter().map(Arc::as_ref).filter(move |node| node.subject() == Some(&subject));
+        let mut walk = Walk::from_leaf(chain.leaf.as_deref());
+        let linked = issuer.into_iter().chain(&chain.authorities).filter_map(|name| self.node(name));
+        linked.for_each(|node| walk.add_authority(node));
+        chain.intermediates.iter().for_each(|certificate| walk.add_intermediate(certificate));
+        // Other certificates for a key that is known to be on the path need no verification.
+        for position in usize::from(chain.leaf.is_some())..walk.certificates.len() {
+            let known = walk.certificates[position];
+            let renewed = named(known.outline.subject).filter(|node| node.has_subject_of(known));
+            renewed.for_each(|node| walk.add_authority(node));
+        }
+        walk.ascend(named, Vec::new(), matching)
+    }
+
+    fn serial_denial(&self, chain: &Chain, certificate: &PathCertificate, matching: Matching) -> Option<PathDenial> {
+        if self.serials.is_empty() {
+            return None;
+        }
+        let key = (certificate.outline.issuer, certificate.outline.serial.clone()?);
+        let revoked = self.serials.get(&key)?.values().find(|revoked| has_issuer_key(certificate, revoked, matching))?;
+        let is_leaf = chain.leaf.as_deref() == Some(certificate);
+        Some(if is_leaf { PathDenial::Serial(revoked.clone()) } else { PathDenial::IssuerSerial(revoked.clone()) })
+    }
+
+    /// Whether an authority that is not deleted has the name and key of a deleted one, and so takes its place.
+    fn is_trusted_again(&self, deleted: &AuthorityNode) -> bool {
+        let mut present = self.nodes.iter().filter(|node| node.authority.state != State::Deleted);
+        deleted.certificate.as_ref().is_some_and(|deleted| present.any(|node| node.has_subject_of(deleted)))
+    }
+
+    /// Whether something is denied without the certificates below it being in the denied set.
+    fn has_unlisted_denial(&self) -> bool {
+        let mut authorities = self.nodes.iter().map(|node| &node.authority);
+        !self.serials.is_empty() || authorities.any(|one| !one.signs && one.state.is_denied() && one.changed.is_some())
+    }
+
+    fn node(&self, name: &AuthorityName) -> Option<&AuthorityNode> {
+        self.position(name).ok().map(|position| self.nodes[position].as_ref())
+    }
+
+    fn position(&self, name: &AuthorityName) -> Result<usize, usize> {
+        self.nodes.binary_search_by(|node| node.authority.name.cmp(name))
+    }
+}
+
+fn has_issuer_key(certificate: &PathCertificate, revoked: &RevokedSerial, matching: Matching) -> bool {
+    revoked.issuer_key.is_empty() || matching.accepts(certificate, &revoked.issuer_key)
+}

@@ -1,0 +1,51 @@
+//! The authorities of all tenants, by subject.
+
+use std::collections::HashMap;
+
+use super::PathCertificate;
+use super::walk::{AuthorityNode, Matching, Walk};
+use crate::event::AuthorityView;
+use crate::ids::Fingerprint;
+use crate::names::TenantName;
+
+/// Finds the authorities above a certificate whose tenant is not settled yet.
+#[derive(Debug, Default)]
+pub(crate) struct AuthorityIndex {
+    nodes: Vec<AuthorityNode>,
+    /// Positions in `nodes`, latest expiry first, so that a renewed authority precedes the one that it replaces.
+    by_subject: HashMap<Fingerprint, Vec<usize>>,
+}
+
+impl AuthorityIndex {
+    pub(crate) fn new(authorities: impl Iterator<Item = AuthorityView>) -> AuthorityIndex {
+        let nodes: Vec<_> = authorities.map(AuthorityNode::new).collect();
+        let mut by_subject: HashMap<_, Vec<usize>> = HashMap::new();
+        for (position, node) in nodes.iter().enumerate() {
+            if let Some(subject) = node.subject() {
+                by_subject.entry(*subject).or_default().push(position);
+            }
+        }
+        for positions in by_subject.values_mut() {
+            positions.sort_by_key(|position| std::cmp::Reverse(nodes[*position].authority.not_after));
+        }
+        AuthorityIndex { nodes, by_subject }
+    }
+
+    pub(crate) fn nodes(&self) -> &[AuthorityNode] {
+        &self.nodes
+    }
+
+    /// Everything above a leaf, by verified signatures: among the authorities of one tenant, or of all.
+    pub(crate) fn above<'a, 'node: 'a>(
+        &'node self,
+        leaf: &'a PathCertificate,
+        offered: &'a [PathCertificate],
+        tenant: Option<&TenantName>,
+    ) -> Walk<'a, 'node> {
+        let named = |subject| {
+            let nodes = self.by_subject.get(&subject).into_iter().flatten().map(|position| &self.nodes[*position]);
+            nodes.filter(move |node| tenant.is_none_or(|tenant| node.authority.tenant == *tenant))
+        };
+        Walk::from_leaf(Some(leaf)).ascend(named, offered.iter().collect(), Matching::Signature)
+    }
+}

@@ -1,0 +1,131 @@
+//! Authority paths: the certificates and authorities above a client certificate.
+//!
+//! A principal carries its [`Chain`], and the view holds each tenant's [`Hierarchy`]. The path is derived from the two
+//! whenever a verdict is needed. Denying an authority is therefore a single change, however many certificates are below
+//! it, and it also reaches sessions that were admitted before the authority was trusted.
+
+mod hierarchy;
+mod index;
+mod walk;
+
+use std::hash::{Hash, Hasher};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use minicbor::{Decode, Encode};
+
+use crate::ids::{Fingerprint, Revision, Serial};
+use crate::names::{AuthorityName, TenantName};
+use crate::state::RevocationReason;
+use crate::x509::{self, Key, Outline};
+pub(crate) use hierarchy::Hierarchy;
+pub use hierarchy::PathDenial;
+pub(crate) use index::AuthorityIndex;
+
+/// A certificate on an authority path. It remembers which keys signed it, so each signature is verified once.
+#[derive(Debug)]
+pub struct PathCertificate {
+    der: Box<[u8]>,
+    outline: Outline,
+    /// The result of each verification so far, by the SHA-256 of the key.
+    verified: Mutex<Vec<(Fingerprint, bool)>>,
+}
+
+impl PathCertificate {
+    /// Reads a DER certificate; `None` if it is malformed.
+    pub fn new(der: &[u8]) -> Option<PathCertificate> {
+        Some(PathCertificate { der: der.into(), outline: Outline::of(der)?, verified: Mutex::default() })
+    }
+
+    pub(crate) fn der(&self) -> &[u8] {
+        &self.der
+    }
+
+    pub(crate) fn outline(&self) -> &Outline {
+        &self.outline
+    }
+
+    /// Whether both certify the same name and key, as a renewed or cross-signed CA certificate does.
+    pub(crate) fn has_subject_of(&self, other: &PathCertificate) -> bool {
+        self.outline.subject == other.outline.subject && self.outline.public_key == other.outline.public_key
+    }
+
+    fn is_signed_with(&self, public_key: &[u8]) -> bool {
+        let key = Fingerprint::of(public_key);
+        let mut verified = self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, is_signed)) = verified.iter().find(|(known, _)| *known == key) {
+            return *is_signed;
+        }
+        let is_signed = x509::is_signed_with(&self.der, public_key);
+        verified.push((key, is_signed));
+        is_signed
+    }
+}
+
+impl PartialEq for PathCertificate {
+    fn eq(&self, other: &PathCertificate) -> bool {
+        self.der == other.der
+    }
+}
+
+impl Eq for PathCertificate {}
+
+impl Hash for PathCertificate {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.der.hash(state);
+    }
+}
+
+/// A registered certificate and everything that was known to be above it when it was looked up.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Chain {
+    /// The certificate itself. `None` if it was restored from an audit log that did not contain it.
+    pub leaf: Option<Arc<PathCertificate>>,
+    /// The intermediate certificates that were registered with it. Their signatures were verified then.
+    pub intermediates: Vec<Arc<PathCertificate>>,
+    /// The authorities that it is linked to.
+    pub authorities: Vec<AuthorityName>,
+    /// The revision that registered it; zero if that was not recorded.
+    pub registered: Revision,
+    /// The leaf's key, if broker nodes cannot verify its signatures.
+    pub unusable_key: Option<Key>,
+    /// The look-up was answered by a release that omits intermediates and links. Any authority may be above it.
+    pub is_partial: bool,
+}
+
+impl Chain {
+    /// The chain of a DER certificate with nothing known above it.
+    pub fn of_leaf(der: &[u8]) -> Chain {
+        Chain {
+            leaf: PathCertificate::new(der).map(Arc::new),
+            unusable_key: x509::parse(der).ok().map(|leaf| leaf.key).filter(|key| !key.can_authenticate()),
+            ..Chain::default()
+        }
+    }
+}
+
+/// A revoked serial number. It denies that certificate and everything below it, whether registered or not.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RevokedSerial {
+    /// The only tenant in which it applies.
+    #[n(0)]
+    pub tenant: TenantName,
+    /// The issuer, DER of the Name.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub issuer: Vec<u8>,
+    /// The serial number.
+    #[n(2)]
+    pub serial: Serial,
+    /// The issuer's public key, as in [`Outline`]. Empty: every issuer of that name.
+    #[cbor(n(3), with = "minicbor::bytes")]
+    pub issuer_key: Vec<u8>,
+    /// Why it was revoked.
+    #[n(4)]
+    pub reason: RevocationReason,
+}
+
+impl std::fmt::Display for RevokedSerial {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let issuer = x509::name_text_of(&self.issuer).unwrap_or_default();
+        write!(f, "serial {} of tenant {} and issuer {issuer}", self.serial, self.tenant)
+    }
+}

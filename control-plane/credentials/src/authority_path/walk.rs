@@ -1,0 +1,104 @@
+//! The search for everything above a certificate.
+
+use super::PathCertificate;
+use crate::event::AuthorityView;
+use crate::ids::Fingerprint;
+
+/// An authority with its certificate.
+#[derive(Debug, PartialEq)]
+pub(crate) struct AuthorityNode {
+    pub(crate) authority: AuthorityView,
+    /// `None` if the certificate is malformed. Such an authority is found by its name only.
+    pub(crate) certificate: Option<PathCertificate>,
+}
+
+impl AuthorityNode {
+    pub(super) fn new(authority: AuthorityView) -> AuthorityNode {
+        AuthorityNode { certificate: PathCertificate::new(&authority.der), authority }
+    }
+
+    pub(super) fn subject(&self) -> Option<&Fingerprint> {
+        self.certificate.as_ref().map(|certificate| &certificate.outline.subject)
+    }
+
+    pub(crate) fn has_subject_of(&self, certificate: &PathCertificate) -> bool {
+        self.certificate.as_ref().is_some_and(|own| own.has_subject_of(certificate))
+    }
+}
+
+/// How an issuer is recognised.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Matching {
+    /// By its name alone. Fast, and finds too much if two authorities share a name.
+    Name,
+    /// By its name and the signature.
+    Signature,
+}
+
+impl Matching {
+    pub(super) fn accepts(self, certificate: &PathCertificate, issuer_key: &[u8]) -> bool {
+        self == Matching::Name || certificate.is_signed_with(issuer_key)
+    }
+
+    fn is_issued_by(self, certificate: &PathCertificate, issuer: &PathCertificate) -> bool {
+        certificate.outline.issuer == issuer.outline.subject
+            && self.accepts(certificate, &issuer.outline.public_key)
+    }
+}
+
+/// Every path above a leaf, nearest first. There can be several, because a CA can have several certificates.
+#[derive(Default)]
+pub(crate) struct Walk<'a, 'node> {
+    /// The authorities found.
+    pub(crate) authorities: Vec<&'node AuthorityNode>,
+    /// The intermediate certificates found, other than those of the authorities.
+    pub(crate) intermediates: Vec<&'a PathCertificate>,
+    /// The leaf, the intermediates and the certificates of the authorities.
+    pub(super) certificates: Vec<&'a PathCertificate>,
+}
+
+impl<'a, 'node: 'a> Walk<'a, 'node> {
+    pub(super) fn from_leaf(leaf: Option<&'a PathCertificate>) -> Self {
+        Walk { certificates: leaf.into_iter().collect(), ..Walk::default() }
+    }
+
+    pub(super) fn add_intermediate(&mut self, certificate: &'a PathCertificate) {
+        self.intermediates.push(certificate);
+        self.certificates.push(certificate);
+    }
+
+    pub(super) fn add_authority(&mut self, node: &'node AuthorityNode) {
+        if !self.contains(node) {
+            self.authorities.push(node);
+            self.certificates.extend(&node.certificate);
+        }
+    }
+
+    fn contains(&self, node: &AuthorityNode) -> bool {
+        self.authorities.iter().any(|known| std::ptr::eq(*known, node))
+    }
+
+    /// Adds the issuers of every certificate until none is left. `named` returns the authorities with a subject, and
+    /// `offered` are unverified certificates that may fill gaps between them.
+    pub(super) fn ascend<I: Iterator<Item = &'node AuthorityNode>>(
+        mut self,
+        named: impl Fn(Fingerprint) -> I,
+        mut offered: Vec<&'a PathCertificate>,
+        matching: Matching,
+    ) -> Self {
+        let mut next = 0;
+        while let Some(certificate) = self.certificates.get(next).copied() {
+            next += 1;
+            for node in named(certificate.outline.issuer) {
+                let is_issuer = |issuer| matching.is_issued_by(certificate, issuer);
+                if !self.contains(node) && node.certificate.as_ref().is_some_and(is_issuer) {
+                    self.add_authority(node);
+                }
+            }
+            for issuer in offered.extract_if(.., |issuer| matching.is_issued_by(certificate, issuer)) {
+                self.add_intermediate(issuer);
+            }
+        }
+        self
+    }
+}

@@ -1,0 +1,191 @@
+//! Links from registered certificates to the authorities above them.
+//!
+//! Links are an index for lists, counts, `--issued-before` and the report of overlaps. Admission does not wait for them.
+//! Whichever of certificate and authority comes second finds the other: a registration looks for [`missing_links`] after it
+//! is committed, and trusting an authority starts a [`LinkScan`].
+
+use std::collections::BTreeMap;
+
+use crate::authority_path::{AuthorityIndex, PathCertificate};
+use crate::command::Operation;
+use crate::event::AuthorityView;
+use crate::ids::{CertificateId, Fingerprint};
+use crate::keys;
+use crate::limits::{LINK_MAX, LINKED_PER_AUTHORITY_MAX, PAGE_SIZE_MAX};
+use crate::names::{AuthorityName, TenantName};
+use crate::query::{self, IssuedBy, PageToken};
+use crate::records::{Authority, Certificate};
+use crate::state::State;
+use crate::x509;
+use revoq_rows::{ReadError, Reader};
+
+use super::{all_authorities, companions};
+
+/// A certificate below an authority that it is not linked to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Link {
+    /// The authority's tenant.
+    pub tenant: TenantName,
+    /// The authority.
+    pub authority: AuthorityName,
+    /// The certificate.
+    pub certificate: CertificateId,
+    /// Its fingerprint.
+    pub fingerprint: Fingerprint,
+    /// The certificate's tenant. If it differs from the authority's, the link is an overlap and denies nothing.
+    pub owner: TenantName,
+}
+
+impl Link {
+    /// Whether it leads to this authority.
+    pub fn leads_to(&self, authority: &Authority) -> bool {
+        (&self.tenant, &self.authority) == (&authority.tenant, &authority.name)
+    }
+
+    /// Whether certificate and authority belong to different tenants.
+    pub fn is_overlap(&self) -> bool {
+        self.owner != self.tenant
+    }
+}
+
+/// The commands that write links.
+pub fn link_operations(links: impl IntoIterator<Item = Link>) -> Vec<Operation> {
+    let mut by_authority: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for Link { tenant, authority, certificate, .. } in links {
+        by_authority.entry((tenant, authority)).or_default().push(certificate);
+    }
+    let mut operations = Vec::new();
+    for ((tenant, authority), all) in by_authority {
+        operations.extend(all.chunks(LINK_MAX).map(|certificates| Operation::LinkCertificates {
+            tenant: tenant.clone(),
+            authority: authority.clone(),
+            certificates: certificates.to_vec(),
+        }));
+    }
+    operations
+}
+
+/// The links that one certificate lacks.
+pub fn missing_links(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<Link>, ReadError> {
+    let Some(certificate) = query::row::<Certificate>(reader, &keys::certificate(id))? else { return Ok(Vec::new()) };
+    links_of(reader, &all_authorities(reader)?, &certificate)
+}
+
+fn links_of(reader: &dyn Reader, index: &AuthorityIndex, certificate: &Certificate) -> Result<Vec<Link>, ReadError> {
+    let registration = query::registration(reader, &certificate.id)?;
+    let is_issued_here = registration.is_none() && certificate.authority.is_some();
+    if is_issued_here || certificate.status.state == State::Deleted {
+        return Ok(Vec::new());
+    }
+    let Some(leaf) = PathCertificate::new(&query::certificate_der(reader, &certificate.id)?) else {
+        return Ok(Vec::new());
+    };
+    let offered = companions(&registration.unwrap_or_default());
+    let own = index.above(&leaf, &offered, Some(&certificate.tenant)).authorities;
+    let mut foreign = index.above(&leaf, &offered, None).authorities;
+    foreign.retain(|node| node.authority.tenant != certificate.tenant);
+    let mut links = Vec::new();
+    for AuthorityView { tenant, name, .. } in own.into_iter().chain(foreign).map(|node| &node.authority) {
+        if !is_linked(reader, certificate, tenant, name)? {
+            let (tenant, authority, owner) = (tenant.clone(), name.clone(), certificate.tenant.clone());
+            links.push(Link { tenant, authority, certificate: certificate.id, fingerprint: certificate.fingerprint, owner });
+        }
+    }
+    Ok(links)
+}
+
+fn is_linked(
+    reader: &dyn Reader,
+    certificate: &Certificate,
+    tenant: &TenantName,
+    authority: &AuthorityName,
+) -> Result<bool, ReadError> {
+    let is_own = certificate.tenant == *tenant;
+    if is_own && certificate.authority.as_ref() == Some(authority) {
+        return Ok(true);
+    }
+    let index = if is_own { keys::linked } else { keys::overlaps };
+    Ok(reader.get(&keys::with_id(index(tenant, authority), &certificate.id))?.is_some())
+}
+
+/// Finds the missing links of all certificates below an authority, one page of certificates at a time. Each page may be
+/// read from a newer state.
+pub struct LinkScan {
+    tenant: TenantName,
+    authority: AuthorityName,
+    index: AuthorityIndex,
+    /// The issuer names still to be searched; the last one is in progress.
+    searches: Vec<(Vec<u8>, IssuedBy)>,
+    token: Option<PageToken>,
+}
+
+impl LinkScan {
+    /// The authority need not be trusted yet.
+    pub fn new(reader: &dyn Reader, authority: &Authority) -> Result<LinkScan, ReadError> {
+        let is_it = |other: &AuthorityView| (&other.tenant, &other.name) == (&authority.tenant, &authority.name);
+        let others = query::all_authorities(reader)?.into_iter().filter(|other| !is_it(other));
+        let index = AuthorityIndex::new(others.chain([AuthorityView::from(authority)]));
+        let mut searches = Vec::new();
+        for node in index.nodes() {
+            let Some(certificate) = &node.certificate else { continue };
+            let is_below = || index.above(certificate, &[], None).authorities.iter().any(|above| is_it(&above.authority));
+            if (is_it(&node.authority) || (!certificate.outline().is_self_issued() && is_below()))
+                && let Ok(parsed) = x509::parse(certificate.der())
+                && !searches.iter().any(|(name, _)| *name == parsed.subject)
+            {
+                searches.extend([(parsed.subject.clone(), IssuedBy::Companion), (parsed.subject, IssuedBy::Itself)]);
+            }
+        }
+        Ok(LinkScan { tenant: authority.tenant.clone(), authority: authority.name.clone(), index, searches, token: None })
+    }
+
+    /// The missing links on the next page, to this authority and to others; `None` after the last page. A certificate can
+    /// appear on several pages until its links are written.
+    pub fn next_page(&mut self, reader: &dyn Reader) -> Result<Option<Vec<Link>>, ReadError> {
+        self.next_page_of(reader, |_| true)
+    }
+
+    /// As [`LinkScan::next_page`], for some of the certificates.
+    pub(super) fn next_page_of(
+        &mut self,
+        reader: &dyn Reader,
+        is_wanted: impl Fn(&Certificate) -> bool,
+    ) -> Result<Option<Vec<Link>>, ReadError> {
+        let Some((issuer, by)) = self.searches.last() else { return Ok(None) };
+        let page = query::certificates_of_issuer(reader, issuer, *by, PAGE_SIZE_MAX, self.token.as_ref())?;
+        let mut links = Vec::new();
+        for certificate in page.items.iter().filter(|certificate| is_wanted(certificate)) {
+            if !is_linked(reader, certificate, &self.tenant, &self.authority)? {
+                links.extend(links_of(reader, &self.index, certificate)?);
+            }
+        }
+        self.token = page.next;
+        if self.token.is_none() {
+            self.searches.pop();
+        }
+        Ok(Some(links))
+    }
+}
+
+/// Whether an authority, with `more` links, has more certificates than a cluster without
+/// [`Feature::DurableRevocation`](crate::Feature) can deny.
+pub fn exceeds_listed_denials(reader: &dyn Reader, authority: &Authority, more: usize) -> Result<bool, ReadError> {
+    let (from, to) = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
+    Ok(reader.scan(&from, &to, LINKED_PER_AUTHORITY_MAX + 1)?.len() + more > LINKED_PER_AUTHORITY_MAX)
+}
+
+/// Whether a certificate is linked to an authority and has another one in its row. Until the rows are migrated, a
+/// selection by time of issue misses such certificates.
+pub fn has_indirect_links(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
+    let mut token = None;
+    loop {
+        let page = query::indexed(reader, keys::linked(&authority.tenant, &authority.name), token.as_ref())?;
+        if page.items.iter().any(|certificate| certificate.authority.as_ref() != Some(&authority.name)) {
+            return Ok(true);
+        }
+        token = page.next;
+        if token.is_none() {
+            return Ok(false);
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The reads that prepare a command about certificates and authorities.
+//!
+//! Signatures are verified here, by the replica that proposes a command, and never in [`apply`](crate::apply()).
+
+mod links;
+mod overlaps;
+mod precautions;
+mod registration;
+mod serials;
+
+pub use links::{Link, LinkScan, exceeds_listed_denials, has_indirect_links, link_operations, missing_links};
+pub use overlaps::{Overlap, crosses_tenants, overlaps};
+pub use precautions::{incomplete_certificates, precautions};
+pub use registration::{Placement, place};
+pub use serials::{SerialIssuer, serial_issuers};
+
+use crate::authority_path::{AuthorityIndex, PathCertificate};
+use crate::query;
+use crate::records::{Companion, Registration};
+use revoq_rows::{ReadError, Reader};
+
+/// The authorities of all tenants.
+fn all_authorities(reader: &dyn Reader) -> Result<AuthorityIndex, ReadError> {
+    Ok(AuthorityIndex::new(query::all_authorities(reader)?.into_iter()))
+}
+
+fn companions(registration: &Registration) -> Vec<PathCertificate> {
+    registration.companions.iter().filter_map(|Companion { der, .. }| PathCertificate::new(der)).collect()
+}

@@ -1,0 +1,73 @@
+//! Overlaps: certificates of one tenant below an authority of another.
+
+use std::collections::BTreeMap;
+
+use crate::authority_path::{AuthorityIndex, PathCertificate};
+use crate::event::AuthorityView;
+use crate::keys;
+use crate::limits::PAGE_SIZE_MAX;
+use crate::names::{DeviceName, TenantName};
+use crate::query;
+use crate::records::Authority;
+use revoq_rows::{ReadError, Reader};
+
+use super::LinkScan;
+
+/// The certificates of another tenant that a denial of an authority leaves working.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Overlap {
+    /// The other tenant.
+    pub tenant: TenantName,
+    /// The device of each certificate.
+    pub devices: Vec<DeviceName>,
+}
+
+/// The overlaps below an authority, by tenant, and whether that is all of them. It stops after about a page.
+pub fn overlaps(reader: &dyn Reader, authority: &Authority) -> Result<(Vec<Overlap>, bool), ReadError> {
+    let mut by_tenant: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let (mut token, mut count) = (None, 0);
+    loop {
+        let page = query::indexed(reader, keys::overlaps(&authority.tenant, &authority.name), token.as_ref())?;
+        for certificate in page.items {
+            if query::denied(reader, &certificate.fingerprint)?.is_none() {
+                by_tenant.entry(certificate.tenant).or_default().push(certificate.device);
+                count += 1;
+            }
+        }
+        token = page.next;
+        if token.is_none() || count >= PAGE_SIZE_MAX {
+            let overlaps = by_tenant.into_iter().map(|(tenant, devices)| Overlap { tenant, devices });
+            return Ok((overlaps.collect(), token.is_none()));
+        }
+    }
+}
+
+/// Whether trusting an authority reaches into another tenant: it is above that tenant's certificates or authorities, or
+/// below one of its authorities that registers certificates on first use. Only a cluster administrator may trust it then.
+pub fn crosses_tenants(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
+    if is_related_to_foreign_authority(reader, authority)? {
+        return Ok(true);
+    }
+    let mut scan = LinkScan::new(reader, authority)?;
+    while let Some(links) = scan.next_page_of(reader, |certificate| certificate.tenant != authority.tenant)? {
+        if links.iter().any(|link| link.leads_to(authority)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn is_related_to_foreign_authority(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
+    let Some(new) = PathCertificate::new(&authority.der) else { return Ok(false) };
+    let index = AuthorityIndex::new(query::all_authorities(reader)?.into_iter().chain([AuthorityView::from(authority)]));
+    let is_foreign = |other: &AuthorityView| other.tenant != authority.tenant;
+    let mut above = index.above(&new, &[], None).authorities.into_iter().map(|node| &node.authority);
+    if above.any(|other| is_foreign(other) && other.first_use.is_some()) {
+        return Ok(true);
+    }
+    let mut foreign = index.nodes().iter().filter(|node| is_foreign(&node.authority)).flat_map(|node| &node.certificate);
+    Ok(foreign.any(|other| {
+        let is_below = || index.above(other, &[], None).authorities.iter().any(|node| node.has_subject_of(&new));
+        other.has_subject_of(&new) || (!other.outline().is_self_issued() && is_below())
+    }))
+}

@@ -1,0 +1,72 @@
+//! The issuer of a serial number that no registered certificate has.
+
+use crate::authority_path::PathCertificate;
+use crate::event::AuthorityView;
+use crate::names::TenantName;
+use crate::selector::Issuer;
+use crate::x509::{self, normal_form, reversed};
+use revoq_rows::{ReadError, Reader};
+
+use super::all_authorities;
+
+/// An issuer within a tenant, as a [`RevokedSerial`](crate::RevokedSerial) names it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SerialIssuer {
+    /// The tenant.
+    pub tenant: TenantName,
+    /// DER of the Name.
+    pub name: Vec<u8>,
+    /// Its public key; empty if only the name was given.
+    pub key: Vec<u8>,
+}
+
+/// The issuers that a name, or the issuer's DER certificate, can mean, in one tenant or in all.
+///
+/// A name must be that of a trusted external authority. A certificate may also be directly below one. Authorities that issue
+/// here do not count, because all of their serial numbers are registered.
+pub fn serial_issuers(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+    name: &Issuer,
+    certificate: Option<&[u8]>,
+) -> Result<Vec<SerialIssuer>, ReadError> {
+    let index = all_authorities(reader)?;
+    let counts = |authority: &&AuthorityView| !authority.signs && scope.is_none_or(|scope| authority.tenant == *scope);
+    let mut found: Vec<SerialIssuer> = match certificate {
+        None => {
+            let authorities = index.nodes().iter().map(|node| &node.authority).filter(counts);
+            let named = authorities.filter_map(|authority| {
+                let parsed = x509::parse(&authority.der).ok().filter(|parsed| has_name(parsed, name))?;
+                Some(SerialIssuer { tenant: authority.tenant.clone(), name: parsed.subject, key: Vec::new() })
+            });
+            named.collect()
+        }
+        Some(der) => {
+            let (Some(issuer), Ok(parsed)) = (PathCertificate::new(der), x509::parse(der)) else {
+                return Ok(Vec::new());
+            };
+            let same = index.nodes().iter().filter(|node| node.has_subject_of(&issuer));
+            let related = same.chain(index.above(&issuer, &[], None).authorities).map(|node| &node.authority);
+            let in_tenant = |authority: &AuthorityView| SerialIssuer {
+                tenant: authority.tenant.clone(),
+                name: parsed.subject.clone(),
+                key: issuer.outline().public_key.to_vec(),
+            };
+            related.filter(counts).map(in_tenant).collect()
+        }
+    };
+    found.sort();
+    found.dedup();
+    Ok(found)
+}
+
+fn has_name(authority: &x509::Parsed, name: &Issuer) -> bool {
+    match name {
+        Issuer::Der(der) => authority.subject == *der,
+        Issuer::Text(text) => {
+            let subject = normal_form(&authority.subject_text);
+            let mut spellings = x509::spellings(text).into_iter().chain([text.clone()]);
+            spellings.any(|text| normal_form(&text) == subject || reversed(&text) == subject)
+        }
+    }
+}

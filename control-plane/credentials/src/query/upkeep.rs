@@ -1,0 +1,57 @@
+//! Work that takes several commands: the repair, and linking certificates to an authority.
+
+use std::collections::BTreeSet;
+
+use minicbor::{Decode, Encode};
+
+use crate::ids::Millis;
+use crate::keys;
+use crate::names::{AuthorityName, TenantName};
+use revoq_rows::{ReadError, Reader};
+
+use super::{row, rows};
+
+/// The progress of the repair.
+#[derive(Debug, Encode, Decode)]
+pub(crate) struct Repair {
+    /// The next key to visit; `None` when the repair is complete.
+    #[cbor(n(0), with = "crate::codec::optional_bytes", has_nil)]
+    pub(crate) next: Option<Vec<u8>>,
+    /// Whether the audit entries visited so far include a restore.
+    #[n(1)]
+    pub(crate) was_restored: bool,
+    /// Tenants in which an authority was denied after a restore.
+    #[n(2)]
+    pub(crate) suspect_tenants: BTreeSet<TenantName>,
+}
+
+pub(crate) fn repair(reader: &dyn Reader) -> Result<Repair, ReadError> {
+    let not_begun = || Repair { next: Some(Vec::new()), was_restored: false, suspect_tenants: BTreeSet::new() };
+    Ok(row(reader, &keys::repair())?.unwrap_or_else(not_begun))
+}
+
+/// Whether all rows of earlier releases have been migrated.
+pub fn is_migrated(reader: &dyn Reader) -> Result<bool, ReadError> {
+    Ok(repair(reader)?.next.is_none())
+}
+
+/// Whether [`Operation::Repair`](crate::Operation::Repair) has work to do: the migration is unfinished, or denials were
+/// pruned at a time that has not come.
+pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError> {
+    Ok(!is_migrated(reader)? || horizon(reader)? > now)
+}
+
+/// See [`Change::Horizon`](crate::Change::Horizon).
+pub(crate) fn horizon(reader: &dyn Reader) -> Result<Millis, ReadError> {
+    Ok(row(reader, &keys::horizon())?.unwrap_or_default())
+}
+
+/// The first authority that is queued for linking. It may have been deleted since.
+pub fn next_to_link(reader: &dyn Reader) -> Result<Option<(TenantName, AuthorityName)>, ReadError> {
+    Ok(rows(reader, keys::table(keys::LINKING), 1)?.pop())
+}
+
+/// Whether every registered certificate below an authority is known to be linked to it.
+pub fn is_linked(reader: &dyn Reader, tenant: &TenantName, authority: &AuthorityName) -> Result<bool, ReadError> {
+    Ok(is_migrated(reader)? && reader.get(&keys::linking(tenant, authority))?.is_none())
+}

@@ -1,0 +1,135 @@
+//! Replaying the audit log of a lost cluster in one that was restored from an earlier backup.
+//!
+//! An entry's *record* is the operation that repeats it. Records contain no secrets and no policies, so every denial can be
+//! repeated together with what it selects: tenants, devices, certificates and external authorities. The operator is told
+//! about the rest. Entries that earlier releases wrote have no record, and [`prose`] reads their text instead.
+
+mod prose;
+
+use crate::command::Operation;
+use crate::ids::Fingerprint;
+use crate::records::AuditEntry;
+use crate::selector::Selector;
+use crate::state::Transition;
+pub(crate) use prose::{denied as denied_in_prose, operation as from_prose};
+
+const COMMENT: &str = "from the lost cluster's audit log";
+
+/// Actions that concern the lost cluster's nodes and sessions alone, or follow from others.
+const PASSING: [&str; 22] = [
+    "activate",
+    "authority.link",
+    "cluster.resize",
+    "console.link",
+    "console.sign-in",
+    "console.sign-out",
+    "initialize",
+    "messages.found",
+    "node.address",
+    "node.drain",
+    "node.join",
+    "node.rebalance",
+    "node.undrain",
+    "repair",
+    "replay",
+    "restore",
+    "retained.delete",
+    "session.disconnect",
+    "session.purge",
+    "ticket-keys.rotate",
+    "token.create",
+    "cluster.backup",
+];
+
+/// The work that repeats an entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Redo {
+    /// The operation to propose.
+    pub operation: Option<Operation>,
+    /// The log lacks something, and the operator has to repeat the entry by hand.
+    pub is_lost: bool,
+}
+
+/// The record of an entry is unreadable or contradicts the entry's text, which the hash chain protects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the record of entry {0} is damaged or was changed; replay an intact export of the audit log")]
+pub struct DamagedRecord(pub u64);
+
+/// The work that repeats an entry.
+pub fn redo(entry: &AuditEntry) -> Result<Redo, DamagedRecord> {
+    if entry.outcome != "ok" || PASSING.contains(&entry.action.as_str()) {
+        return Ok(Redo { operation: None, is_lost: false });
+    }
+    let operation = match &entry.record {
+        Some(record) => Some(from_record(entry, record).ok_or(DamagedRecord(entry.number))?),
+        None => prose::operation(entry),
+    };
+    let is_lost = operation.is_none() || entry.action == "password.set";
+    Ok(Redo { operation, is_lost })
+}
+
+/// The record for the audit entry of an operation that succeeded. `replaces`: the entry has a state before.
+pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
+    match operation {
+        // The previous password must not come back, and the new one is a secret.
+        Operation::SetPassword { password } if replaces => {
+            let selector = Selector::Password { tenant: password.tenant.clone(), username: password.username.clone() };
+            let delete = Operation::Transition { selector, transition: Transition::Delete, comment: String::new() };
+            Some(revoq_rows::encode(&delete))
+        }
+        Operation::CreateAuthority { authority } if authority.sealed_key.is_some() => None,
+        Operation::CreateAuthority { .. }
+        | Operation::SetFirstUse { .. }
+        | Operation::CreateTenant { .. }
+        | Operation::CreateDevice { .. }
+        | Operation::AddCertificate { .. }
+        | Operation::RestoreCertificate { .. }
+        | Operation::Recall { .. }
+        | Operation::Transition { .. }
+        | Operation::RevokeSerial { .. }
+        | Operation::SetSetting { .. }
+        | Operation::AddAdministrator { .. }
+        | Operation::RemoveAdministrator { .. }
+        | Operation::RemoveNode { .. } => Some(revoq_rows::encode(operation)),
+        _ => None,
+    }
+}
+
+fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
+    let operation = revoq_rows::decode(record).ok().filter(|operation| agrees(entry, operation))?;
+    let comment = COMMENT.to_owned();
+    Some(match operation {
+        Operation::AddCertificate { certificate } => Operation::RestoreCertificate { certificate, issued: entry.time },
+        Operation::Transition { selector, transition, .. } => Operation::Transition { selector, transition, comment },
+        Operation::RevokeSerial { serial, .. } => Operation::RevokeSerial { serial, comment },
+        Operation::SetSetting { key, value, .. } => Operation::SetSetting { key, value, before: None },
+        other => other,
+    })
+}
+
+/// Whether a record has the action, the subject and the fingerprint that the hashed text states.
+fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
+    let action = if entry.action == "password.set" { "delete" } else { &entry.action };
+    let fingerprint = match operation {
+        Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
+            Some(Fingerprint::of(&certificate.der))
+        }
+        Operation::CreateAuthority { authority } => Some(Fingerprint::of(&authority.der)),
+        Operation::AddAdministrator { administrator } => Some(administrator.fingerprint),
+        _ => None,
+    };
+    // The entry may name the subject more fully, or be cut at its limit.
+    let subject = operation.subject();
+    let is_cut = entry.subject.len() + 4 > crate::limits::AUDIT_TEXT_BYTES_MAX;
+    let names_subject = match operation {
+        Operation::AddCertificate { .. } | Operation::RestoreCertificate { .. } => {
+            subject.split_once(" of device ").is_some_and(|(_, device)| entry.subject.ends_with(device))
+        }
+        Operation::RemoveAdministrator { name } => entry.subject.ends_with(name.as_str()),
+        Operation::RemoveNode { .. } => true,
+        _ => is_cut || entry.subject.contains(&subject),
+    };
+    operation.action() == action
+        && names_subject
+        && fingerprint.is_none_or(|fingerprint| entry.detail.contains(&fingerprint.to_string()))
+}
