@@ -59,6 +59,8 @@ fn verdict(c: &mut Criterion) {
             fingerprint: Fingerprint::of(b"another"),
             twin: None,
             authority: None,
+            chain: None,
+            not_before: Millis(0),
             not_after: Millis(u64::MAX),
         };
         let principal = Principal { tenant: TenantName::default(), device: None, credential, secret: None };

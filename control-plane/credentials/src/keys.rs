@@ -209,8 +209,12 @@ pub(crate) fn incomplete(tenant: &TenantName) -> Vec<u8> {
 
 pub(crate) const LINKING: [u8; 2] = *b"lp";
 
+pub(crate) fn linking_in(tenant: &TenantName) -> Vec<u8> {
+    Key::of(&LINKING).text(tenant).end()
+}
+
 pub(crate) fn linking(tenant: &TenantName, authority: &AuthorityName) -> Vec<u8> {
-    Key::of(&LINKING).text(tenant).text(authority).end()
+    Key(linking_in(tenant)).text(authority).end()
 }
 
 pub(crate) const REVOKED_SERIALS: [u8; 2] = *b"sr";

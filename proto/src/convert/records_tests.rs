@@ -106,6 +106,7 @@ fn devices_administrators_audit_entries() {
     assert_eq!(Administrator::try_from(v1::Administrator::from(&administrator)), Ok(administrator));
 
     let entry = AuditEntry {
+        record: None,
         number: 1,
         revision: Revision(2),
         time: Millis(3),

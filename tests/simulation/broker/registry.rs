@@ -119,20 +119,6 @@ impl Registry {
     }
 }
 
-/// Can a change of this kind concern this principal?
-fn names(affected: &Affected, principal: &Principal) -> bool {
-    match (affected, &principal.credential) {
-        (Affected::All | Affected::Settings, _) => true,
-        (Affected::Tenant(tenant), _) => principal.tenant == *tenant,
-        (
-            Affected::Authority { tenant, name },
-            Credential::Certificate { authority: Some(authority), .. },
-        ) => principal.tenant == *tenant && authority == name,
-        (Affected::Credential(named), Credential::Certificate { fingerprint, .. }) => named == fingerprint,
-        _ => false,
-    }
-}
-
 /// The verdict on one principal, as the reason to shut its gate.
 pub(super) fn judge(view: &View, principal: &Principal, now: Millis) -> Option<Shut> {
     match view.verdict(principal, now) {

@@ -199,6 +199,8 @@ mod tests {
                 fingerprint: Fingerprint([8; 32]),
                 twin: None,
                 authority: None,
+                chain: None,
+                not_before: Millis(0),
                 not_after: Millis(9),
             },
         };

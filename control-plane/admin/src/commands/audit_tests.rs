@@ -14,6 +14,7 @@ fn log(count: u64) -> Vec<View> {
     let mut previous_hash = GENESIS;
     let entry = |number: u64| {
         let mut entry = AuditEntry {
+            record: None,
             number,
             revision: Revision(number * 3),
             time: Millis(1_772_366_400_000 + number),

@@ -210,6 +210,7 @@ fn log(count: u64) -> Vec<v1::AuditEntry> {
     let entry = |number| {
         let text = || "x".to_owned();
         let mut entry = AuditEntry {
+            record: None,
             number,
             revision: Revision(number),
             time: Millis(number),

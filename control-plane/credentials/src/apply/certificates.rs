@@ -138,17 +138,15 @@ pub(super) fn check_fields(new: &NewCertificate) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_validity(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<(), Refusal> {
+fn check_validity(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<(), Error> {
     if new.not_before > new.not_after {
         let remedy = format!("it must not be later than notAfter, {}", new.not_after);
-        return Err(Refusal::invalid("notBefore", &new.not_before, remedy));
+        return Err(Refusal::invalid("notBefore", &new.not_before, remedy).into());
     }
-    if new.not_after < transaction.time {
-        return Err(Refusal::invalid(
-            "notAfter",
-            &new.not_after,
-            "it has passed; give a certificate that is valid",
-        ));
+    // Before the horizon, the denial of a deleted certificate may be missing.
+    if new.not_after < transaction.time.max(query::horizon(transaction)?) {
+        let remedy = "it has passed; give a certificate that is valid";
+        return Err(Refusal::invalid("notAfter", &new.not_after, remedy).into());
     }
     Ok(())
 }

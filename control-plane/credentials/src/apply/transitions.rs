@@ -193,6 +193,9 @@ fn change_credentials(
                 return Err(illegal(&short(&credential), error).into());
             }
             Err(_) => done.unchanged += 1,
+            Ok(_) if transition == Transition::Reactivate && query::stays_suspended(transaction, &credential)? => {
+                done.unchanged += 1;
+            }
             Ok(status) => {
                 if !several {
                     draft.before = credential.status().state.to_string();

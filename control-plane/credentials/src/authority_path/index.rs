@@ -7,6 +7,7 @@ use super::walk::{AuthorityNode, Matching, Walk};
 use crate::event::AuthorityView;
 use crate::ids::Fingerprint;
 use crate::names::TenantName;
+use crate::state::State;
 
 /// Finds the authorities above a certificate whose tenant is not settled yet.
 #[derive(Debug, Default)]
@@ -35,7 +36,8 @@ impl AuthorityIndex {
         &self.nodes
     }
 
-    /// Everything above a leaf, by verified signatures: among the authorities of one tenant, or of all.
+    /// Everything above a leaf, by verified signatures: among the authorities of one tenant, or of all. A path may lead
+    /// through a deleted authority, which is not listed.
     pub(crate) fn above<'a, 'node: 'a>(
         &'node self,
         leaf: &'a PathCertificate,
@@ -46,6 +48,8 @@ impl AuthorityIndex {
             let nodes = self.by_subject.get(&subject).into_iter().flatten().map(|position| &self.nodes[*position]);
             nodes.filter(move |node| tenant.is_none_or(|tenant| node.authority.tenant == *tenant))
         };
-        Walk::from_leaf(Some(leaf)).ascend(named, offered.iter().collect(), Matching::Signature)
+        let mut walk = Walk::from_leaf(Some(leaf)).ascend(named, offered.iter().collect(), Matching::Signature);
+        walk.authorities.retain(|node| node.authority.state != State::Deleted);
+        walk
     }
 }

@@ -1,1 +1,100 @@
-//! Model.
+//! A seeded model test of admission.
+//!
+//! Random operations drive the real [`apply`](crate::apply()), [`plan`](crate::plan), [`replay`](crate::replay) and
+//! [`View`](crate::View), with every limit on a count shrunk to a few (see [`limits`](crate::limits)). After each step,
+//! handshakes, live sessions and `explain` must agree with a naive [`reference`] that knows the true hierarchy.
+//!
+//! `REVOQ_MODEL_SEED` runs one seed, and `REVOQ_LONG` runs many more.
+
+mod broker;
+mod clocks;
+mod cluster;
+mod pki;
+mod reference;
+mod steps;
+
+use steps::World;
+
+const STEPS: usize = 120;
+
+/// A fix that a run leaves out, to show that the model notices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reverted {
+    /// Principals name only their nearest authority, and higher ones deny certificate by certificate.
+    AuthorityPaths,
+    /// Replay reads only the text of audit entries, and takes no precautions.
+    Replay,
+    /// Commands carry the clock of the replica that proposes them, and broker nodes know no horizon.
+    Pruning,
+    /// Any tenant's administrator may register any certificate.
+    Overlaps,
+}
+
+/// `SplitMix64`.
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("it is below a usize")
+    }
+
+    fn one_in(&mut self, count: usize) -> bool {
+        self.below(count) == 0
+    }
+
+    fn pick<T: Clone>(&mut self, items: &[T]) -> Option<T> {
+        (!items.is_empty()).then(|| items[self.below(items.len())].clone())
+    }
+}
+
+/// The first violation of a run, after the steps that led to it.
+fn run(seed: u64, reverted: Option<Reverted>) -> Result<(), String> {
+    let mut world = World::new(seed, reverted);
+    let result = (0..STEPS).try_for_each(|_| world.step());
+    result.map_err(|violation| format!("{}\nseed {seed}: {violation}", world.trace().join("\n")))
+}
+
+#[expect(clippy::disallowed_methods, reason = "the environment chooses the seeds")]
+fn seeds() -> std::ops::Range<u64> {
+    match std::env::var("REVOQ_MODEL_SEED").map(|seed| seed.parse::<u64>().expect("the seed is a number")) {
+        Ok(seed) => seed..seed + 1,
+        Err(_) if std::env::var("REVOQ_LONG").is_ok() => 0..10_000,
+        Err(_) => 0..120,
+    }
+}
+
+#[test]
+fn admission_matches_the_reference() {
+    for seed in seeds() {
+        run(seed, None).unwrap_or_else(|violation| panic!("{violation}"));
+    }
+}
+
+fn assert_found(reverted: Reverted, violation: &str) {
+    let ends_in_it = |seed| run(seed, Some(reverted)).is_err_and(|trace| trace.contains(violation));
+    assert!((0..1_000).any(ends_in_it), "no run without the fix {reverted:?} ends in `{violation}`");
+}
+
+#[test]
+fn finds_certificates_that_outlive_a_revoked_root() {
+    assert_found(Reverted::AuthorityPaths, "is accepted, although an authority above it is denied");
+}
+
+#[test]
+fn finds_revocations_that_a_replay_loses() {
+    assert_found(Reverted::Replay, "is accepted, although an authority above it is denied");
+    assert_found(Reverted::Replay, "is accepted, although it is denied");
+}
+
+#[test]
+fn finds_denials_that_a_wrong_clock_prunes() {
+    assert_found(Reverted::Pruning, "is accepted, although it is denied");
+}
+
+#[test]
+fn finds_certificates_taken_from_another_tenant() {
+    assert_found(Reverted::Overlaps, "was taken from another tenant");
+}

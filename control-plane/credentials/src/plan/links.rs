@@ -4,8 +4,6 @@
 //! Whichever of certificate and authority comes second finds the other: a registration looks for [`missing_links`] after it
 //! is committed, and trusting an authority starts a [`LinkScan`].
 
-use std::collections::BTreeMap;
-
 use crate::authority_path::{AuthorityIndex, PathCertificate};
 use crate::command::Operation;
 use crate::event::AuthorityView;
@@ -48,21 +46,16 @@ impl Link {
     }
 }
 
-/// The commands that write links.
-pub fn link_operations(links: impl IntoIterator<Item = Link>) -> Vec<Operation> {
-    let mut by_authority: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for Link { tenant, authority, certificate, .. } in links {
-        by_authority.entry((tenant, authority)).or_default().push(certificate);
-    }
-    let mut operations = Vec::new();
-    for ((tenant, authority), all) in by_authority {
-        operations.extend(all.chunks(LINK_MAX).map(|certificates| Operation::LinkCertificates {
-            tenant: tenant.clone(),
-            authority: authority.clone(),
-            certificates: certificates.to_vec(),
-        }));
-    }
-    operations
+/// The commands that write links, in the order given.
+pub fn link_operations(links: &[Link]) -> Vec<Operation> {
+    let by_authority = links.chunk_by(|one, next| (&one.tenant, &one.authority) == (&next.tenant, &next.authority));
+    let batches = by_authority.flat_map(|links| links.chunks(LINK_MAX));
+    let operation = |batch: &[Link]| Operation::LinkCertificates {
+        tenant: batch[0].tenant.clone(),
+        authority: batch[0].authority.clone(),
+        certificates: batch.iter().map(|link| link.certificate).collect(),
+    };
+    batches.map(operation).collect()
 }
 
 /// The links that one certificate lacks.
@@ -159,6 +152,11 @@ impl LinkScan {
                 links.extend(links_of(reader, &self.index, certificate)?);
             }
         }
+        // A later scan skips certificates that are linked to this authority, so that link is written last.
+        links.sort_by_cached_key(|link| {
+            let authority = (link.tenant.clone(), link.authority.clone());
+            ((&authority.0, &authority.1) == (&self.tenant, &self.authority), authority)
+        });
         self.token = page.next;
         if self.token.is_none() {
             self.searches.pop();

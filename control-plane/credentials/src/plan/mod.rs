@@ -19,7 +19,7 @@ use crate::query;
 use crate::records::{Companion, Registration};
 use revoq_rows::{ReadError, Reader};
 
-/// The authorities of all tenants.
+/// The authorities of all tenants, including the deleted ones.
 fn all_authorities(reader: &dyn Reader) -> Result<AuthorityIndex, ReadError> {
     Ok(AuthorityIndex::new(query::all_authorities(reader)?.into_iter()))
 }

@@ -9,6 +9,7 @@ use crate::limits::PAGE_SIZE_MAX;
 use crate::names::{DeviceName, TenantName};
 use crate::query;
 use crate::records::Authority;
+use crate::state::State;
 use revoq_rows::{ReadError, Reader};
 
 use super::LinkScan;
@@ -60,7 +61,7 @@ pub fn crosses_tenants(reader: &dyn Reader, authority: &Authority) -> Result<boo
 fn is_related_to_foreign_authority(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
     let Some(new) = PathCertificate::new(&authority.der) else { return Ok(false) };
     let index = AuthorityIndex::new(query::all_authorities(reader)?.into_iter().chain([AuthorityView::from(authority)]));
-    let is_foreign = |other: &AuthorityView| other.tenant != authority.tenant;
+    let is_foreign = |other: &AuthorityView| other.tenant != authority.tenant && other.state != State::Deleted;
     let mut above = index.above(&new, &[], None).authorities.into_iter().map(|node| &node.authority);
     if above.any(|other| is_foreign(other) && other.first_use.is_some()) {
         return Ok(true);

@@ -1,18 +1,23 @@
 //! Failing closed on certificates that were restored without enough information to select them.
 
 use crate::command::Operation;
+use crate::held::Held;
 use crate::keys;
 use crate::names::{AuthorityName, LabelKey, TenantName};
-use crate::query;
+use crate::outcome::Error;
+use crate::query::{self, Selection};
 use crate::records::Certificate;
 use crate::selector::Selector;
 use crate::state::Transition;
 use revoq_rows::{ReadError, Reader};
 
 /// The certificates that a denial may be meant for and would not reach. They are to be suspended before it is proposed.
+/// For a reactivation during a replay: the certificates that stay suspended.
 pub fn precautions(reader: &dyn Reader, operation: &Operation) -> Result<Vec<Certificate>, ReadError> {
     let mut found = match operation {
-        Operation::Transition { transition: Transition::Reactivate, .. } => Vec::new(),
+        Operation::Transition { selector, transition: Transition::Reactivate, .. } => {
+            return staying_suspended(reader, selector);
+        }
         Operation::Transition { selector, .. } => possibly_selected(reader, selector)?,
         Operation::RevokeSerial { serial, .. } => {
             // If it is not the number of one of them, it may be that of an intermediate above any of them.
@@ -31,6 +36,26 @@ pub fn precautions(reader: &dyn Reader, operation: &Operation) -> Result<Vec<Cer
 /// The certificates that were restored without their DER, in one tenant or in all.
 pub fn incomplete_certificates(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<Vec<Certificate>, ReadError> {
     all_indexed(reader, &tenant.map_or_else(|| keys::table(keys::INCOMPLETE), keys::incomplete))
+}
+
+fn staying_suspended(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Certificate>, ReadError> {
+    if query::restored(reader)?.is_none() {
+        return Ok(Vec::new());
+    }
+    let selected = match query::select(reader, selector) {
+        Ok(Selection::Credentials { device: None, credentials }) => credentials,
+        Err(Error::Read(error)) => return Err(error),
+        Ok(_) | Err(Error::Refused(_)) => Vec::new(),
+    };
+    let mut found = Vec::new();
+    for credential in selected {
+        if query::stays_suspended(reader, &credential)?
+            && let Held::Certificate(certificate) = credential
+        {
+            found.push(*certificate);
+        }
+    }
+    Ok(found)
 }
 
 fn possibly_selected(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Certificate>, ReadError> {

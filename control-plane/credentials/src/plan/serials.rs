@@ -4,6 +4,7 @@ use crate::authority_path::PathCertificate;
 use crate::event::AuthorityView;
 use crate::names::TenantName;
 use crate::selector::Issuer;
+use crate::state::State;
 use crate::x509::{self, normal_form, reversed};
 use revoq_rows::{ReadError, Reader};
 
@@ -31,7 +32,7 @@ pub fn serial_issuers(
     certificate: Option<&[u8]>,
 ) -> Result<Vec<SerialIssuer>, ReadError> {
     let index = all_authorities(reader)?;
-    let counts = |authority: &&AuthorityView| !authority.signs && scope.is_none_or(|scope| authority.tenant == *scope);
+    let counts = |authority: &&AuthorityView| !authority.signs && authority.state != State::Deleted && scope.is_none_or(|scope| authority.tenant == *scope);
     let mut found: Vec<SerialIssuer> = match certificate {
         None => {
             let authorities = index.nodes().iter().map(|node| &node.authority).filter(counts);

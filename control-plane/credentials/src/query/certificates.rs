@@ -1,6 +1,7 @@
 //! Reads of certificates.
 
 use crate::features::Feature;
+use crate::held::Held;
 use crate::ids::{CertificateId, Fingerprint, Serial};
 use crate::keys;
 use crate::limits::{CERTIFICATES_PER_DEVICE_MAX, PAGE_SIZE_MAX};
@@ -12,7 +13,7 @@ use crate::x509::{normal_form, reversed};
 use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::page::{self, Page, PageToken};
-use super::{is_in_use, registration, row};
+use super::{is_in_use, registration, restored, row};
 
 /// Which certificates a list holds. Those deleted are in none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -142,6 +143,14 @@ pub fn awaits_approval(reader: &dyn Reader, certificate: &Certificate) -> Result
     }
     let registration = registration(reader, &certificate.id)?;
     Ok(registration.and_then(|registration| registration.suspended_at) == Some(certificate.revision))
+}
+
+/// Whether a replay must not reactivate a credential: an incomplete certificate may have been suspended as a
+/// [precaution](crate::plan::precautions), in place of a revocation.
+pub(crate) fn stays_suspended(reader: &dyn Reader, credential: &Held) -> Result<bool, ReadError> {
+    let Held::Certificate(certificate) = credential else { return Ok(false) };
+    let incomplete = keys::with_id(keys::incomplete(&certificate.tenant), &certificate.id);
+    Ok(certificate.status.state == State::Suspended && reader.get(&incomplete)?.is_some() && restored(reader)?.is_some())
 }
 
 /// What a verdict on a certificate looks at.

@@ -43,7 +43,7 @@ pub use certificates::{
     certificate_by_fingerprint, certificate_by_id, certificates_by_serial, certificates_of_device,
     certificates_of_issuer, effective, list_certificates, standing,
 };
-pub(crate) use certificates::{certificate_der, indexed, row_by_fingerprint, rows_of_index};
+pub(crate) use certificates::{certificate_der, indexed, row_by_fingerprint, rows_of_index, stays_suspended};
 pub(crate) use kept_fences::oldest_kept_fences;
 pub use kept_fences::{kept_fence, kept_fences};
 pub(crate) use page::successor;
@@ -247,14 +247,14 @@ pub fn list_authorities(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<
 
 /// The external authorities of all tenants.
 pub fn external_authorities(reader: &dyn Reader) -> Result<ExternalAuthorities, ReadError> {
-    Ok(ExternalAuthorities::among(all_authorities(reader)?.into_iter()))
+    let present = all_authorities(reader)?.into_iter().filter(|authority| authority.state != State::Deleted);
+    Ok(ExternalAuthorities::among(present))
 }
 
-/// The authorities of all tenants that are not deleted.
+/// The authorities of all tenants, including the deleted ones.
 pub fn all_authorities(reader: &dyn Reader) -> Result<Vec<AuthorityView>, ReadError> {
     let authorities: Vec<Authority> = rows(reader, keys::table(keys::AUTHORITIES), usize::MAX)?;
-    let present = authorities.iter().filter(|authority| authority.status.state != State::Deleted);
-    Ok(present.map(AuthorityView::from).collect())
+    Ok(authorities.iter().map(AuthorityView::from).collect())
 }
 
 /// The status of a credential's device. If the device is deleted, so is the credential, and the status does not matter.

@@ -7,6 +7,7 @@ use minicbor::{Decode, Encode};
 use crate::ids::Millis;
 use crate::keys;
 use crate::names::{AuthorityName, TenantName};
+use crate::records::Authority;
 use revoq_rows::{ReadError, Reader};
 
 use super::{row, rows};
@@ -46,12 +47,14 @@ pub(crate) fn horizon(reader: &dyn Reader) -> Result<Millis, ReadError> {
     Ok(row(reader, &keys::horizon())?.unwrap_or_default())
 }
 
-/// The first authority that is queued for linking. It may have been deleted since.
-pub fn next_to_link(reader: &dyn Reader) -> Result<Option<(TenantName, AuthorityName)>, ReadError> {
-    Ok(rows(reader, keys::table(keys::LINKING), 1)?.pop())
+/// The first authority that is queued for linking, in one tenant or in all. It may have been deleted since.
+pub fn next_to_link(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<Option<Authority>, ReadError> {
+    let prefix = tenant.map_or_else(|| keys::table(keys::LINKING), keys::linking_in);
+    let Some((tenant, name)) = rows::<(TenantName, AuthorityName)>(reader, prefix, 1)?.pop() else { return Ok(None) };
+    row(reader, &keys::authority(&tenant, &name))
 }
 
-/// Whether every registered certificate below an authority is known to be linked to it.
-pub fn is_linked(reader: &dyn Reader, tenant: &TenantName, authority: &AuthorityName) -> Result<bool, ReadError> {
-    Ok(is_migrated(reader)? && reader.get(&keys::linking(tenant, authority))?.is_none())
+/// Whether every registered certificate is known to be linked to the authorities of a tenant that are above it.
+pub fn is_linked(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
+    Ok(is_migrated(reader)? && next_to_link(reader, Some(tenant))?.is_none())
 }

@@ -74,7 +74,7 @@ fn authorities() {
     plane.run(Operation::CreateTenant { name: name("t1") }).expect("creates");
     let created = query::authority(&plane.store, &TenantName::default(), &name("ca")).expect("reads");
     let created = created.expect("is there");
-    assert_eq!(plane.view.authority_by_fingerprint(&created.fingerprint), plane.view.authorities().next());
+    assert_eq!(plane.view.authorities().next(), Some(&AuthorityView::from(&created)));
     assert!(plane.view.authorities().all(|authority| authority.signs));
     assert!(
         refused(&mut plane, create_authority("default", "ca")).starts_with("exists: authority `default/ca`")

@@ -103,7 +103,7 @@ fn an_authority_is_changed_as_such() {
     let outcome = plane.transition(authority_selector("ca"), Transition::Suspend).expect("suspends");
     assert_eq!(outcome.changed, 5, "those below it");
     assert_eq!(plane.changes().len(), 1, "in one change");
-    let affected = Affected::Authority { tenant: TenantName::default(), name: name("ca") };
+    let affected = Affected::Certificates(TenantName::default());
     assert_eq!(plane.affected, [affected]);
     assert_eq!(plane.verdict(&new[0]), Verdict::Deny(Cause::Authority(State::Suspended)));
     assert_eq!(plane.verdict(&leaf), Verdict::Allow);

@@ -65,6 +65,7 @@ fn tampering_is_found() {
 #[test]
 fn the_bytes_of_the_hash_stay() {
     let entry = AuditEntry {
+        record: None,
         number: 1,
         revision: Revision(2),
         time: Millis(3),

@@ -25,7 +25,7 @@ fn register(plane: &mut Plane, device: &str, number: u32, authorities: &[&str]) 
     let new = certificate("default", device, number, None, plane.time);
     let authority = authorities.next();
     let registration =
-        Some(Registration { companions: Vec::new(), authorities: authorities.collect(), suspended_at: None });
+        Some(Registration { authorities: authorities.collect(), ..Registration::default() });
     let new = NewCertificate { authority, registration, ..new };
     plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("registers");
     new

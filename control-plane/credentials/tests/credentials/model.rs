@@ -251,15 +251,7 @@ impl Model {
 
 /// Whether the sweep that was ordered reaches a principal.
 fn reached(affected: &[Affected], principal: &Principal) -> bool {
-    affected.iter().any(|affected| match (affected, &principal.credential) {
-        (Affected::All | Affected::Settings, _) => true,
-        (Affected::Tenant(tenant), _) => *tenant == principal.tenant,
-        (Affected::Credential(swept), Credential::Certificate { fingerprint, .. }) => swept == fingerprint,
-        (Affected::Authority { tenant, name }, Credential::Certificate { authority, .. }) => {
-            *tenant == principal.tenant && authority.as_ref() == Some(name)
-        }
-        _ => false,
-    })
+    affected.iter().any(|affected| affected.concerns(principal))
 }
 
 fn step(plane: &mut Plane, model: &mut Model, step: Step, number: u32) -> Result<(), TestCaseError> {

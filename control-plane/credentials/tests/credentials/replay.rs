@@ -34,7 +34,7 @@ fn replay(restored: &mut Plane, lost: &Plane) -> Vec<String> {
     let from = query::restored(&restored.store).expect("reads").expect("it waits for the log").replayed;
     let mut left = Vec::new();
     for entry in query::audit(&lost.store, from.number, 1_000).expect("reads") {
-        let redo = redo(&entry);
+        let redo = redo(&entry).expect("the entry is intact");
         let is_refused = redo.operation.is_some_and(|operation| restored.run(operation).is_err());
         if redo.is_lost || is_refused {
             left.push(entry.subject);

@@ -141,6 +141,8 @@ pub(crate) fn principal(new: &NewCertificate) -> Principal {
             fingerprint: new.fingerprint,
             twin: None,
             authority: new.authority.clone(),
+            chain: None,
+            not_before: Millis(0),
             not_after: new.not_after,
         },
         secret: None,
@@ -210,6 +212,7 @@ pub(crate) fn authority(tenant: &str, authority: &str) -> Authority {
         created: START,
         sealed_key: Some(vec![4]),
         first_use: None,
+        changed: None,
     }
 }
 

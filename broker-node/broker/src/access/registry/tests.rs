@@ -30,7 +30,7 @@ fn new(fingerprint: Option<Fingerprint>) -> NewEntry {
     let credential = match fingerprint {
         None => Credential::Anonymous,
         Some(fingerprint) => {
-            Credential::Certificate { fingerprint, twin: None, authority: None, not_after: Millis(u64::MAX) }
+            Credential::Certificate { fingerprint, twin: None, authority: None, chain: None, not_before: Millis(0), not_after: Millis(u64::MAX) }
         }
     };
     NewEntry {

@@ -8,7 +8,7 @@ mod store;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use revoq_credentials::{Cause, Fingerprint, Millis, Principal, State, Verdict, View};
+use revoq_credentials::{Fingerprint, Principal, View};
 use revoq_session::{CloseReason, Delivery, Message, SessionState};
 
 use super::shard::Shard;
@@ -213,6 +213,8 @@ mod tests {
                 fingerprint: CERTIFICATE,
                 twin: None,
                 authority: Some(authority),
+                chain: None,
+                not_before: Millis(0),
                 not_after: Millis(u64::MAX),
             },
             secret: Some(Secret { kind: SecretKind::Password, fingerprint: PASSWORD, not_after: None }),

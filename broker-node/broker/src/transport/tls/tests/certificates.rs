@@ -104,6 +104,7 @@ impl Authority {
             created: Millis(0),
             signs,
             first_use: None,
+            changed: None,
         })
     }
 }

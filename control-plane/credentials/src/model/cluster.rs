@@ -1,0 +1,151 @@
+//! A control plane in memory. It sequences the crate's functions as the operations of a replica do.
+
+use revoq_rows::MemoryStore;
+
+use super::Reverted;
+use crate::outcome::{Outcome, Refusal};
+use crate::plan::{self, LinkScan};
+use crate::query::{self, AuditHead};
+use crate::{
+    AuditEntry, Authority, Command, Event, Feature, Fingerprint, Millis, Node, NodeId, NodeKind, Operation, Revision,
+    SealedTicketKeys, Selector, TenantName, Transition, apply, replay,
+};
+
+pub(super) const READS: &str = "rows in memory are readable";
+
+#[derive(Clone)]
+pub(super) struct Cluster {
+    pub(super) store: MemoryStore,
+    pub(super) revision: Revision,
+    /// For the next commands.
+    pub(super) time: Millis,
+    /// Not delivered to the broker node yet.
+    pub(super) events: Vec<Event>,
+    pub(super) reverted: Option<Reverted>,
+}
+
+pub(super) fn replica(number: u8) -> Node {
+    Node {
+        id: NodeId(1),
+        name: "replica".parse().expect("a name"),
+        kind: NodeKind::Replica,
+        address: Some("127.0.0.1:7000".to_owned()),
+        fingerprint: Fingerprint([number; 32]),
+        joined: Millis(0),
+        revision: None,
+    }
+}
+
+impl Cluster {
+    pub(super) fn commit(&mut self, operation: Operation) -> Result<Outcome, Refusal> {
+        self.revision.0 += 1;
+        let command = Command::decode(&Command::new("model", self.time, operation).encode()).expect("it decodes");
+        let applied = apply(&self.store, self.revision, &command).expect(READS);
+        self.store.commit(&applied.writes);
+        self.events.extend(applied.event);
+        applied.result
+    }
+
+    pub(super) fn is_upgraded(&self) -> bool {
+        query::is_in_use(&self.store, Feature::DurableRevocation).expect(READS)
+    }
+
+    /// One step of the leader's background work; false if there is none.
+    pub(super) fn upkeep(&mut self) -> bool {
+        if self.reverted == Some(Reverted::AuthorityPaths) {
+            return false;
+        }
+        if query::needs_repair(&self.store, self.time).expect(READS) {
+            return self.commit(Operation::Repair {}).is_ok();
+        }
+        self.link_next(None)
+    }
+
+    fn link_next(&mut self, tenant: Option<&TenantName>) -> bool {
+        let Some(authority) = query::next_to_link(&self.store, tenant).expect(READS) else { return false };
+        self.link(&authority);
+        self.commit(Operation::FinishLinking { tenant: authority.tenant, authority: authority.name }).is_ok()
+    }
+
+    /// Returns whether every link was written.
+    fn link(&mut self, authority: &Authority) -> bool {
+        let mut scan = LinkScan::new(&self.store, authority).expect(READS);
+        let mut is_complete = true;
+        while let Some(links) = scan.next_page(&self.store).expect(READS) {
+            is_complete &= self.write_links(links);
+        }
+        is_complete
+    }
+
+    pub(super) fn write_links(&mut self, mut links: Vec<plan::Link>) -> bool {
+        links.retain(|link| self.is_upgraded() || !link.is_overlap());
+        let refused = plan::link_operations(&links).into_iter().filter_map(|operation| self.commit(operation).err());
+        refused.count() == 0
+    }
+
+    /// Suspends, reactivates, revokes or deletes.
+    pub(super) fn change_state(&mut self, operation: Operation) -> Result<Outcome, Refusal> {
+        if let Operation::Transition { selector, .. } = &operation {
+            self.prepare(selector);
+        }
+        if self.reverted != Some(Reverted::Replay) {
+            for certificate in plan::precautions(&self.store, &operation).expect(READS) {
+                let (selector, transition) = (Selector::Id(certificate.id), Transition::Suspend);
+                // It may be suspended already.
+                let _ = self.commit(Operation::Transition { selector, transition, comment: String::new() });
+            }
+        }
+        self.commit(operation)
+    }
+
+    /// Before the upgrade, a selector that could miss certificates waits for it.
+    fn prepare(&mut self, selector: &Selector) {
+        let (Selector::Authority { tenant, name } | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
+        else {
+            return;
+        };
+        let Some(authority) = query::authority(&self.store, tenant, name).expect(READS) else { return };
+        if !self.is_upgraded() {
+            let is_linked = self.link(&authority);
+            if !is_linked || plan::exceeds_listed_denials(&self.store, &authority, 0).expect(READS) {
+                self.upkeep();
+            }
+        }
+        if matches!(selector, Selector::IssuedBefore { .. })
+            && (self.is_upgraded() || plan::has_indirect_links(&self.store, &authority).expect(READS))
+        {
+            while !query::is_migrated(&self.store).expect(READS) && self.upkeep() {}
+            while self.link_next(Some(tenant)) {}
+        }
+    }
+
+    /// Loses all rows, restores `backup`, and replays the lost audit log.
+    pub(super) fn restore(&mut self, backup: &Cluster) {
+        let lost = std::mem::replace(&mut self.store, backup.store.clone());
+        let (revision, time) = (backup.revision, backup.time);
+        let (node, ticket_keys) = (replica(9), SealedTicketKeys(vec![4]));
+        self.commit(Operation::Restore { node, replicas: Vec::new(), ticket_keys, revision, time }).expect("it restores");
+        while !query::is_migrated(&self.store).expect(READS) && self.upkeep() {}
+        let mut until = query::restored(&self.store).expect(READS).expect("it was restored").replayed;
+        while let Some(entry) = query::audit(&lost, until.number, 1).expect(READS).pop() {
+            until = AuditHead { number: entry.number, hash: entry.hash };
+            self.redo(entry);
+        }
+        self.commit(Operation::NoteReplay { until, is_complete: true }).expect("it finishes");
+        self.events.clear();
+    }
+
+    fn redo(&mut self, mut entry: AuditEntry) {
+        if self.reverted == Some(Reverted::Replay) {
+            entry.record = None;
+        }
+        // A refusal means that it was done before, or that its credential is lost. The reference shows whether that is true.
+        match replay::redo(&entry).expect("the record is intact").operation {
+            Some(operation @ (Operation::Transition { .. } | Operation::RevokeSerial { .. })) => {
+                drop(self.change_state(operation));
+            }
+            Some(operation) => drop(self.commit(operation)),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Real certificates, with the true relations between them.
+
+use std::sync::LazyLock;
+
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber, date_time_ymd};
+
+use crate::ids::Millis;
+use crate::x509::{self, Parsed};
+
+pub(super) const DAY: u64 = 86_400_000;
+/// 2026-01-01.
+pub(super) const START: Millis = Millis(1_767_225_600_000);
+
+/// Name and issuer of each CA. Two hierarchies use the same names. The last two CAs are the tenants' own.
+const CAS: [(&str, Option<usize>); 7] =
+    [("root", None), ("plant", Some(0)), ("line", Some(1)), ("root", None), ("plant", Some(3)), ("a", None), ("b", None)];
+/// The CAs before this one are external.
+pub(super) const FIRST_OWN_CA: usize = 5;
+/// The issuer of each leaf.
+const LEAVES: [usize; 20] = [0, 1, 1, 1, 1, 2, 2, 2, 2, 3, 4, 4, 5, 5, 5, 5, 6, 6, 0, 1];
+
+pub(super) static PKI: LazyLock<Pki> = LazyLock::new(Pki::new);
+
+pub(super) struct Pki {
+    pub(super) cas: Vec<Made>,
+    pub(super) leaves: Vec<Made>,
+}
+
+pub(super) struct Made {
+    pub(super) der: Vec<u8>,
+    pub(super) parsed: Parsed,
+    /// Index of the CA; `None` for a root.
+    pub(super) issuer: Option<usize>,
+    /// Equal for certificates of one key.
+    pub(super) key: usize,
+}
+
+impl Pki {
+    fn new() -> Pki {
+        let (mut cas, mut issuers) = (Vec::new(), Vec::<Issuer<'static, KeyPair>>::new());
+        for (index, (name, issuer)) in CAS.into_iter().enumerate() {
+            let (mut params, key) = (params(name, 100 + index % 3), 100 + index);
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            let certificate = match issuer {
+                Some(issuer) => params.signed_by(&key_pair(key), &issuers[issuer]),
+                None => params.self_signed(&key_pair(key)),
+            };
+            cas.push(Made::new(certificate.expect("it is signed").der(), issuer, key));
+            issuers.push(Issuer::new(params, key_pair(key)));
+        }
+        let leaf = |(index, issuer): (usize, usize)| {
+            // Namesake CAs use the same serial numbers, and the last leaves reuse keys.
+            let serial = 1 + LEAVES[..index].iter().filter(|other| **other == issuer).count();
+            let (mut params, key) = (params(&format!("leaf-{index}"), serial), index % 16);
+            if index % 2 == 1 {
+                params.not_after = date_time_ymd(2026, 1, 8);
+            }
+            let certificate = params.signed_by(&key_pair(key), &issuers[issuer]).expect("it is signed");
+            Made::new(certificate.der(), Some(issuer), key)
+        };
+        Pki { leaves: LEAVES.into_iter().enumerate().map(leaf).collect(), cas }
+    }
+
+    /// The CAs above a leaf, nearest first.
+    pub(super) fn above(&self, leaf: usize) -> Vec<usize> {
+        std::iter::successors(self.leaves[leaf].issuer, |ca| self.cas[*ca].issuer).collect()
+    }
+
+    pub(super) fn is_issued_here(&self, leaf: usize) -> bool {
+        self.leaves[leaf].issuer >= Some(FIRST_OWN_CA)
+    }
+}
+
+impl Made {
+    fn new(der: &[u8], issuer: Option<usize>, key: usize) -> Made {
+        Made { der: der.to_vec(), parsed: x509::parse(der).expect("it is well-formed"), issuer, key }
+    }
+}
+
+fn params(name: &str, serial: usize) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.serial_number = Some(SerialNumber::from(serial as u64));
+    params
+}
+
+/// Ed25519 from a fixed seed, so that fingerprints, and with them the order of rows, are the same in every run.
+fn key_pair(number: usize) -> KeyPair {
+    const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+    let seed = [u8::try_from(number).expect("there are few keys"); 32];
+    KeyPair::try_from([&PKCS8_PREFIX[..], &seed].concat()).expect("it is a valid key")
+}
