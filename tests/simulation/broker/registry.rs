@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use revoq_credentials::{Affected, Cause, Credential, Millis, Principal, Verdict, View};
+use revoq_credentials::{Affected, Cause, Millis, Principal, Verdict, View};
 use revoq_lease::Now;
 
 use super::Broker;
@@ -95,7 +95,7 @@ impl Registry {
     pub(super) fn sweep(&mut self, affected: &[Affected], view: &View, now: Millis) -> u64 {
         let mut ended = 0;
         for session in self.sessions.values_mut() {
-            if affected.iter().any(|one| names(one, &session.principal))
+            if affected.iter().any(|one| one.concerns(&session.principal))
                 && let Some(why) = judge(view, &session.principal, now)
             {
                 ended += u64::from(session.shut(why));

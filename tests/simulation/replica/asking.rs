@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use revoq_credentials::{Credential, Fingerprint, Outcome, Principal, Revision, query};
+use revoq_credentials::{Credential, Fingerprint, Millis, Outcome, Principal, Revision, query};
 
 use super::machine::Answered;
 use super::{Purpose, Replica};
