@@ -1,4 +1,4 @@
-# Three replicas and two broker nodes on one machine. `deploy/compose.md` says how to start them.
+# Three replicas and two broker nodes on one machine. `docs/operations/compose.md` says how to start them.
 name: revoq
 
 x-program: &program
@@ -22,8 +22,8 @@ x-replica-settings: &replica-settings
   REVOQ_CONTROL_LISTEN: 0.0.0.0:9440
   REVOQ_CONTROL_HTTP_LISTEN: 0.0.0.0:9441
   REVOQ_CONTROL_REPLICAS: control-1=control-1:9440,control-2=control-2:9440,control-3=control-3:9440
-  REVOQ_CONTROL_SECRET: ${REVOQ_REPLICA_SECRET:?deploy/compose.md says how to make it}
-  REVOQ_CONTROL_BROKER_SECRET: ${REVOQ_BROKER_SECRET:?deploy/compose.md says how to make it}
+  REVOQ_CONTROL_SECRET: ${REVOQ_REPLICA_SECRET:?docs/operations/compose.md says how to make it}
+  REVOQ_CONTROL_BROKER_SECRET: ${REVOQ_BROKER_SECRET:?docs/operations/compose.md says how to make it}
   # For revoqctl, with the rights of the replica.
   REVOQ_CONTEXT: /var/lib/revoq
 

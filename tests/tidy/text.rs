@@ -77,7 +77,7 @@ fn each_crate_stands_in_the_architecture_document() {
 
 /// The pages for operators, as one text.
 fn manual() -> String {
-    let pages = root().join("deploy");
+    let pages = root().join("docs");
     let pages: Vec<String> =
         tracked(&[".md"]).iter().filter(|path| path.starts_with(&pages)).map(|path| read(path)).collect();
     pages.concat()
@@ -93,7 +93,7 @@ fn each_setting_stands_in_the_manual() {
     keys.extend(quoted(listed).map(str::to_owned));
     keys.extend(definitions().iter().map(|definition| definition.key.to_owned()));
     keys.retain(|key| !manual.contains(&format!("`{key}`")));
-    assert!(keys.is_empty(), "no page under deploy/ mentions {keys:?}");
+    assert!(keys.is_empty(), "no page under docs/ mentions {keys:?}");
 }
 
 /// Names of metrics, and names and values of their labels.
@@ -107,7 +107,7 @@ fn each_metric_stands_in_the_manual() {
         let is_name =
             |word: &&str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
         let missing: Vec<&str> = quoted(text).filter(is_name).filter(|name| !manual.contains(name)).collect();
-        assert!(missing.is_empty(), "{source}: no page under deploy/ mentions {missing:?}");
+        assert!(missing.is_empty(), "{source}: no page under docs/ mentions {missing:?}");
     }
 }
 

@@ -59,7 +59,7 @@ fn the_lists_of_the_manual_are_those_of_the_server() {
 
 #[test]
 fn the_page_for_operators_names_all_cipher_suites_or_none() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/brokers.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/transports.md");
     let page = std::fs::read_to_string(page).expect("the page is there");
     let named: Vec<_> = page.split('`').filter(|word| word.starts_with("TLS_")).collect();
     assert!(named.is_empty() || named == CIPHER_SUITES, "{named:?}");
