@@ -10,6 +10,8 @@ mod credentials;
 mod document;
 #[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
 mod fences;
+#[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
+mod guard;
 mod issue;
 #[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
 mod messages;
@@ -20,7 +22,6 @@ mod post;
 mod problem;
 mod program;
 mod settings;
-#[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
 mod states;
 mod tags;
 mod texts;
@@ -98,9 +99,11 @@ pub(crate) fn router(rest: Rest) -> Router {
         .routes(routes!(messages::follow, messages::publish))
         .layer(middleware::from_fn(tags::add))
         .split_for_parts();
+    let dry_run_routes = Arc::new(guard::DryRunRoutes::of(&document));
     let document = Arc::new(document::complete(document));
     let described = move || async move { axum::Json(document) };
     router
+        .route_layer(middleware::from_fn_with_state(dry_run_routes, guard::check))
         .route("/api/v1/openapi.json", get(described))
         .method_not_allowed_fallback(async || {
             let text = "this address takes other methods; see /api/v1/openapi.json";

@@ -48,6 +48,10 @@ impl Problem {
         Problem { field, ..self }
     }
 
+    pub(super) fn with_status(self, status: StatusCode) -> Problem {
+        Problem { field: self.field, remedy: self.remedy, ..Problem::new(status, self.detail) }
+    }
+
     /// A part of the request that is not valid.
     pub(super) fn wrong(field: &str, remedy: impl Into<String>) -> Problem {
         let (field, remedy) = (field.to_owned(), remedy.into());

@@ -5,12 +5,13 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use revoq_proto::v1;
 use revoq_proto::v1::settings_server::Settings;
-use revoq_view::{Change, List, Setting};
-use serde::Deserialize;
+use revoq_view::{Change, List, SessionList, Setting};
+use serde::{Deserialize, Serialize};
 use tonic::Code;
 use utoipa::ToSchema;
 
 use super::answer::{Body, Path};
+use super::guard::DryRun;
 use super::program::Program;
 use super::{Answer, Problem, Rest, tags};
 use crate::access::Caller;
@@ -50,33 +51,59 @@ pub(super) struct PutSetting {
     value: String,
 }
 
+/// The change, or for a dry run the sessions that it would cut.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+pub(super) enum SettingResult {
+    Changed(Change),
+    DryRun(SettingDryRun),
+}
+
+/// The live sessions that a value would cut.
+#[derive(Serialize, ToSchema)]
+pub(super) struct SettingDryRun {
+    /// Always true.
+    dry_run: bool,
+    #[serde(flatten)]
+    cut: SessionList,
+}
+
 /// Change a setting.
-#[utoipa::path(put, path = "/api/v1/settings/{key}", params(("key" = String, Path), ("If-Match" = Option<String>, Header, description = "Its `ETag`, as you have read it: the setting is changed only if nobody else has changed it since")), request_body = PutSetting, responses((status = 200, body = Change)))]
+#[utoipa::path(put, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "Its `ETag`, as you have read it: the setting is changed only if nobody else has changed it since")), request_body = PutSetting, responses((status = 200, body = SettingResult)))]
 pub(super) async fn put_setting(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(key): Path<String>,
+    DryRun { dry_run }: DryRun,
     headers: HeaderMap,
     Body(PutSetting { value }): Body<PutSetting>,
-) -> Answer<Change> {
+) -> Answer<SettingResult> {
     if value.is_empty() {
         return Err(Problem::wrong("value", "give one, or DELETE the setting for its default"));
     }
-    set(&rest, caller, &headers, key, value).await
+    set(&rest, caller, &headers, key, value, dry_run).await
 }
 
 /// Give a setting its default.
-#[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), ("If-Match" = Option<String>, Header, description = "As for PUT")), responses((status = 200, body = Change)))]
+#[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "As for PUT")), responses((status = 200, body = SettingResult)))]
 pub(super) async fn delete_setting(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(key): Path<String>,
+    DryRun { dry_run }: DryRun,
     headers: HeaderMap,
-) -> Answer<Change> {
-    set(&rest, caller, &headers, key, String::new()).await
+) -> Answer<SettingResult> {
+    set(&rest, caller, &headers, key, String::new(), dry_run).await
 }
 
-async fn set(rest: &Rest, caller: Caller, headers: &HeaderMap, key: String, value: String) -> Answer<Change> {
+async fn set(
+    rest: &Rest,
+    caller: Caller,
+    headers: &HeaderMap,
+    key: String,
+    value: String,
+    dry_run: bool,
+) -> Answer<SettingResult> {
     let changed = || {
         let text = "the setting is not as in `If-Match` any more: read it again";
         Problem::new(StatusCode::PRECONDITION_FAILED, text)
@@ -90,11 +117,16 @@ async fn set(rest: &Rest, caller: Caller, headers: &HeaderMap, key: String, valu
         }
         before = Some(setting.value);
     }
+    if dry_run {
+        let message = v1::RehearseSettingRequest { key, value, limit: 0 };
+        let cut = ask(caller, message, |request| Settings::rehearse(&rest.api, request)).await?.into();
+        return Ok(Json(SettingResult::DryRun(SettingDryRun { dry_run, cut })));
+    }
     let is_conditional = before.is_some();
     let message = v1::SetSettingRequest { key, value, before };
     match ask(caller, message, |request| Settings::set(&rest.api, request)).await {
         // By another request, in this moment.
         Err(status) if is_conditional && status.code() == Code::FailedPrecondition => Err(changed()),
-        answer => Ok(Json(Change::from(answer?))),
+        answer => Ok(Json(SettingResult::Changed(answer?.into()))),
     }
 }

@@ -9,9 +9,10 @@ use revoq_proto::v1::credentials_server::Credentials as _;
 use revoq_proto::v1::selector::Selector;
 use revoq_view::{Target, TransitionResult};
 use serde::Deserialize;
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 use super::answer::{Body, OfTenant, Path, Query};
+use super::guard::DryRun;
 use super::program::Program;
 use super::{Answer, Problem, Rest};
 use crate::access::Caller;
@@ -76,14 +77,6 @@ impl From<Reason> for v1::RevocationReason {
     }
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct DryRun {
-    /// Count, and change nothing.
-    #[serde(default)]
-    pub(super) dry_run: bool,
-}
-
 /// Change the state of all credentials of a device.
 #[utoipa::path(put, path = "/api/v1/devices/{name}/state", params(("name" = String, Path), OfTenant, DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_device_state(
@@ -91,7 +84,7 @@ pub(super) async fn put_device_state(
     Program(caller): Program,
     Path(name): Path<String>,
     Query(OfTenant { tenant }): Query<OfTenant>,
-    Query(DryRun { dry_run }): Query<DryRun>,
+    DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
 ) -> Answer<TransitionResult> {
     let selector = Selector::Device(v1::DeviceName { tenant, name });
@@ -104,7 +97,7 @@ pub(super) async fn put_certificate_state(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(id): Path<String>,
-    Query(DryRun { dry_run }): Query<DryRun>,
+    DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
 ) -> Answer<TransitionResult> {
     put_state(&rest, caller, Selector::CertificateId(id), wanted, dry_run).await
@@ -117,7 +110,7 @@ pub(super) async fn put_password_state(
     Program(caller): Program,
     Path(username): Path<String>,
     Query(OfTenant { tenant }): Query<OfTenant>,
-    Query(DryRun { dry_run }): Query<DryRun>,
+    DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
 ) -> Answer<TransitionResult> {
     let selector = Selector::Password(v1::PasswordName { tenant, username });
@@ -130,7 +123,7 @@ pub(super) async fn put_token_state(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(id): Path<String>,
-    Query(DryRun { dry_run }): Query<DryRun>,
+    DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
 ) -> Answer<TransitionResult> {
     put_state(&rest, caller, Selector::TokenId(id), wanted, dry_run).await

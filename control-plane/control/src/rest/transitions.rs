@@ -10,8 +10,9 @@ use utoipa::ToSchema;
 
 use super::Answer;
 use super::answer::{OfTenant, Query};
+use super::guard::DryRun;
 use super::post::{Done, Made, Post};
-use super::states::{DryRun, PutState, Reason, Wanted, result, wire};
+use super::states::{PutState, Reason, Wanted, result, wire};
 use super::texts::{DeviceText, IdText, LabelledText, NameText, UsernameText};
 use crate::error::Error;
 
@@ -121,7 +122,7 @@ fn issuer(text: &str) -> Result<IssuerName, Error> {
 #[utoipa::path(post, path = "/api/v1/transitions", params(OfTenant, DryRun), request_body = NewTransition, responses((status = 200, body = Made<TransitionResult>)))]
 pub(super) async fn transition(
     Query(OfTenant { tenant }): Query<OfTenant>,
-    Query(DryRun { dry_run }): Query<DryRun>,
+    DryRun { dry_run }: DryRun,
     Post(asker, new): Post<NewTransition>,
 ) -> Answer<Made<TransitionResult>> {
     let NewTransition { selector, state, reason, comment } = new;

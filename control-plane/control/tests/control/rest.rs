@@ -1,6 +1,7 @@
 //! The REST API, as curl sees it.
 
 mod description;
+mod dry_runs;
 mod making;
 mod reading;
 

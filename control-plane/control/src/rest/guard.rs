@@ -1,0 +1,210 @@
+//! Keeps a mutating request from doing more than its caller asked for.
+//!
+//! Unknown query parameters are ignored, which is harmless unless one was meant to be `dry_run` or `tenant`. This layer
+//! checks every mutating request before its handler runs. A route supports a dry run only if its OpenAPI operation declares
+//! [`DryRun`], so a new route refuses one by default.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::{FromRequest as _, FromRequestParts, MatchedPath, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use serde::de::IgnoredAny;
+use utoipa::IntoParams;
+use utoipa::openapi::path::{Operation, PathItem};
+use utoipa::openapi::{OpenApi, RefOr};
+
+use super::Problem;
+
+const DRY_RUN: &str = "dry_run";
+const DRY_RUN_SPELLINGS: [&str; 3] = [DRY_RUN, "dry-run", "dryRun"];
+const TENANT: &str = "tenant";
+
+/// Whether the caller asked for a dry run. A handler that extracts this must also list it in its `params`.
+#[derive(Clone, Copy, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct DryRun {
+    /// Report the effect and change nothing. Also accepted as `dry-run` and `dryRun`.
+    #[param(required = false)]
+    pub(super) dry_run: bool,
+}
+
+impl<S: Sync> FromRequestParts<S> for DryRun {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<DryRun, Problem> {
+        parse_query(parts.uri.query().unwrap_or_default()).map(|dry_run| DryRun { dry_run })
+    }
+}
+
+/// The routes that support a dry run, by method and path template.
+pub(super) struct DryRunRoutes(HashSet<(Method, String)>);
+
+impl DryRunRoutes {
+    pub(super) fn of(document: &OpenApi) -> DryRunRoutes {
+        let declares_it = |operation: &Operation| {
+            let mut parameters = operation.parameters.iter().flatten();
+            parameters.any(|parameter| matches!(parameter, RefOr::T(parameter) if parameter.name == DRY_RUN))
+        };
+        let mut routes = HashSet::new();
+        for (path, PathItem { put, post, patch, delete, .. }) in &document.paths.paths {
+            let operations =
+                [(Method::PUT, put), (Method::POST, post), (Method::PATCH, patch), (Method::DELETE, delete)];
+            for (method, operation) in operations {
+                if operation.as_ref().is_some_and(declares_it) {
+                    routes.insert((method, path.clone()));
+                }
+            }
+        }
+        DryRunRoutes(routes)
+    }
+
+    fn contains(&self, parts: &Parts) -> bool {
+        let path = parts.extensions.get::<MatchedPath>();
+        path.is_some_and(|path| self.0.contains(&(parts.method.clone(), path.as_str().to_owned())))
+    }
+}
+
+/// Refuses a mutating request with an unsupported, misspelled or misplaced dry run, or with a misspelled tenant.
+pub(super) async fn check(
+    State(routes): State<Arc<DryRunRoutes>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    if request.method().is_safe() {
+        return Ok(next.run(request).await);
+    }
+    let (parts, body) = request.into_parts();
+    let is_supported = routes.contains(&parts);
+    let remedy = if is_supported {
+        "nothing changed; for a dry run, add `dry_run=true` to the query string"
+    } else {
+        "nothing changed; this route does not support a dry run"
+    };
+    if parse_query(parts.uri.query().unwrap_or_default())? && !is_supported {
+        return Err(Problem::wrong(DRY_RUN, remedy));
+    }
+    if let Some(header) = dry_run_header(&parts.headers) {
+        return Err(Problem::wrong(header, remedy));
+    }
+    let body = Bytes::from_request(Request::from_parts(parts.clone(), body), &()).await?;
+    if let Some(field) = dry_run_field(&body) {
+        return Err(Problem::wrong(&field, remedy).with_status(StatusCode::UNPROCESSABLE_ENTITY));
+    }
+    Ok(next.run(Request::from_parts(parts, body.into())).await)
+}
+
+/// Whether the query string of a mutating request asks for a dry run.
+fn parse_query(query: &str) -> Result<bool, Problem> {
+    let mut dry_run = None;
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        if DRY_RUN_SPELLINGS.contains(&&*name) {
+            let value = boolean(&value).ok_or_else(|| Problem::wrong(&name, "give true or false"))?;
+            if dry_run.replace(value) == Some(!value) {
+                return Err(Problem::wrong(&name, "it is both true and false; give it once"));
+            }
+        } else if resembles_dry_run(&name) {
+            return Err(Problem::wrong(&name, "nothing changed; the parameter is spelled `dry_run`"));
+        } else if name != TENANT && resembles_tenant(&name) {
+            return Err(Problem::wrong(&name, "nothing changed; the parameter is spelled `tenant`"));
+        }
+    }
+    Ok(dry_run.unwrap_or_default())
+}
+
+/// An empty value is not a boolean: it usually comes from an unset variable, which could mean either.
+fn boolean(value: &str) -> Option<bool> {
+    match value.to_ascii_lowercase().as_str() {
+        "true" | "1" => Some(true),
+        "false" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+fn dry_run_header(headers: &HeaderMap) -> Option<&str> {
+    headers.keys().map(HeaderName::as_str).find(|name| resembles_dry_run(name))
+}
+
+/// A dry-run flag in a JSON object or a form. Not every handler reads the body or rejects unknown fields.
+fn dry_run_field(body: &[u8]) -> Option<String> {
+    if let Ok(fields) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(body) {
+        return fields.into_keys().find(|name| resembles_dry_run(name));
+    }
+    // Malformed JSON gets the handler's error, which does not repeat the body.
+    let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
+    let mut names = form_urlencoded::parse(body).map(|(name, _)| name);
+    names.find(|name| is_name(name) && resembles_dry_run(name)).map(Cow::into_owned)
+}
+
+fn resembles_dry_run(name: &str) -> bool {
+    let name = letters(name);
+    name == "dry" || name.contains("dryrun") || is_typo(&name, "dryrun")
+}
+
+fn resembles_tenant(name: &str) -> bool {
+    let name = letters(name);
+    // `amp;` is left over from an HTML-escaped URL.
+    let name = name.strip_prefix("amp").unwrap_or(&name);
+    is_typo(name.strip_suffix("name").or_else(|| name.strip_suffix("id")).unwrap_or(name), TENANT)
+}
+
+/// A name in lower case, without punctuation.
+fn letters(name: &str) -> String {
+    name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+/// At most one edit apart, or two if the first letter is right: `rerun` and `pendant` are other words.
+fn is_typo(name: &str, word: &str) -> bool {
+    let edits_max = if name.chars().next() == word.chars().next() { 2 } else { 1 };
+    name.chars().count().abs_diff(word.len()) <= edits_max && strsim::osa_distance(name, word) <= edits_max
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_spelling_of_a_dry_run_is_honoured() {
+        for query in
+            ["dry_run=true", "dry-run=True", "a=b&dryRun=1", "dry%5Frun=TRUE", "dry_run=true&dryRun=true"]
+        {
+            assert_eq!(parse_query(query).ok(), Some(true), "{query}");
+        }
+        for query in
+            ["", "dry_run=false", "dryRun=0", "tenant=acme", "rerun=1&content=x&pendant&_=1&t=2&id=3"]
+        {
+            assert_eq!(parse_query(query).ok(), Some(false), "{query}");
+        }
+    }
+
+    #[test]
+    fn unclear_values_and_misspellings_are_refused() {
+        let values = "dry_run dry_run= dry-run=maybe dry_run=true&dry_run=false dryRun=false&dry-run=true";
+        let dry_runs = "dryrun DRY_RUN DryRun dry+run dry.run dry_rum dyr_run dry_runs dry is_dry_run dry_run[] \
+                        ?dry_run amp;dry_run --dry-run";
+        let tenants = "Tenant TENANT tenants tennant tenent tennent teanant tenat tenant_id tenantName x-tenant \
+                       ?tenant amp;tenant tenant%20";
+        let misspelled = dry_runs.split(' ').chain(tenants.split(' ')).map(|name| format!("{name}=true"));
+        for query in values.split(' ').map(str::to_owned).chain(misspelled) {
+            assert!(parse_query(&query).is_err(), "{query}");
+        }
+    }
+
+    #[test]
+    fn a_flag_in_the_body_is_found() {
+        for (body, field) in [
+            (r#"{"topic": "a", "dryRun": true}"#, Some("dryRun")),
+            ("dry_run=true", Some("dry_run")),
+            (r#"{"payload": "dry_run=true", "labels": {"dry_run": "yes"}}"#, None),
+            (r#"{"password": "dry run""#, None),
+            ("", None),
+        ] {
+            assert_eq!(dry_run_field(body.as_bytes()).as_deref(), field, "{body}");
+        }
+    }
+}
