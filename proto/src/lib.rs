@@ -10,6 +10,7 @@
 //! - [`listen`]: where a program listens that was not told.
 //! - [`open_files`]: how many of them a process may have, and what its peers leave.
 //! - [`pem`]: the text form of certificates and keys.
+//! - [`repeat`]: what the refusal of a repeated state change carries.
 //! - [`scram`]: what is kept of a password.
 
 pub mod backup;
@@ -22,6 +23,7 @@ pub mod input;
 pub mod listen;
 pub mod open_files;
 pub mod pem;
+pub mod repeat;
 pub mod scram;
 pub mod secret;
 pub mod token;

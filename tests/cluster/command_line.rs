@@ -56,3 +56,33 @@ async fn exit_codes_and_errors_for_people() -> Result<()> {
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_revocation_waits_for_the_fence_and_a_hold_is_warned_about() -> Result<()> {
+    let lab = Lab::start(1, 1).await?;
+    lab.revoqctl_ok(&["certificate", "issue", "pump", "--out", "pump"]).await?;
+    let revoke = async |options: &[&str]| {
+        let command =
+            ["certificate", "revoke", "pump/cert.pem", "--reason", "certificate-hold", "-o", "json"];
+        lab.revoqctl(&[&command, options].concat()).await
+    };
+    let (dry, first) = (revoke(&["--dry-run"]).await?, revoke(&[]).await?);
+    for done in [&dry, &first] {
+        let is_warned =
+            done.err.contains("Warning: a revocation is permanent") && done.err.contains("`suspend`");
+        ensure!(done.code == 0 && is_warned && done.out.contains("\"warnings\""), "{done:?}");
+    }
+    let again = revoke(&[]).await?;
+    ensure!(again.code == 4 && again.err.contains("revoqctl cluster fence "), "{again:?}");
+    let waited = revoke(&["--wait"]).await?;
+    ensure!(waited.code == 4, "{waited:?}");
+    let (first, waited): (Value, Value) =
+        (serde_json::from_str(&first.out)?, serde_json::from_str(&waited.out)?);
+    ensure!(waited["revision"].as_u64() >= first["revision"].as_u64(), "{first} {waited}");
+    ensure!(
+        waited["fence"]["effective"] == true && waited["fence"]["nodes"][0]["state"] == "confirmed",
+        "{waited}"
+    );
+    lab.cluster.shutdown().await;
+    Ok(())
+}

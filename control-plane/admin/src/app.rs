@@ -38,6 +38,13 @@ impl<'a> App<'a> {
         }
     }
 
+    /// The warnings of an operation, on standard error.
+    pub fn warn(&mut self, warnings: &[String]) {
+        for warning in warnings {
+            self.note(&format!("Warning: {warning}"));
+        }
+    }
+
     /// The contexts file.
     ///
     /// # Errors

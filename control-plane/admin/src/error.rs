@@ -2,6 +2,7 @@
 use std::path::{Path, PathBuf};
 
 use revoq_credentials::{PolicyError, Username};
+use revoq_proto::repeat;
 use tonic::{Code, Status};
 
 use crate::password_list::Problems;
@@ -209,7 +210,7 @@ impl Error {
         let text = match self {
             Error::Context { remedy, .. } => remedy.as_str(),
             Error::NotFound { remedy, .. } => remedy,
-            Error::Status(status) => return status_remedy(status.code()).map(str::to_owned),
+            Error::Status(status) => return refusal_remedy(status),
             Error::Unconfirmed { revision, .. } | Error::Unwatched { revision, .. } => {
                 return Some(format!(
                     "`revoqctl cluster fence {revision}` waits on; `revoqctl cluster nodes` shows who is cut off"
@@ -240,6 +241,16 @@ fn status_exit_code(code: Code) -> u8 {
         Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => exit::UNKNOWN,
         Code::Internal | Code::DataLoss | Code::Unimplemented => exit::FAILURE,
     }
+}
+
+fn refusal_remedy(status: &Status) -> Option<String> {
+    let general = status_remedy(status.code());
+    let Some(revision) = repeat::revision(status) else { return general.map(str::to_owned) };
+    let fence = format!("`revoqctl cluster fence {revision}` shows whether that is effective everywhere");
+    Some(match general {
+        Some(general) => format!("{general}. If an earlier command deleted it, {fence}"),
+        None => format!("it is already in this state; {fence}"),
+    })
 }
 
 fn status_remedy(code: Code) -> Option<&'static str> {

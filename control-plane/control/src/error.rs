@@ -4,7 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-use revoq_credentials::{Outcome, Refusal};
+use revoq_credentials::{Outcome, Refusal, Revision};
 use revoq_rows::ReadError;
 
 /// Values in messages are cut here, so that a peer cannot fill the log.
@@ -137,6 +137,14 @@ pub enum Error {
     /// The request was carried out before; nothing changed.
     #[error("this request was carried out before, at revision {}", .0.revision)]
     Repeated(Outcome),
+    /// The target of a deletion does not exist, perhaps because an earlier request deleted it.
+    #[error("{cause}")]
+    NothingToDelete {
+        /// The failed look-up.
+        cause: Box<Error>,
+        /// A revision whose fence covers any earlier deletion.
+        revision: Revision,
+    },
     /// The replicated log.
     #[error(transparent)]
     Consensus(#[from] revoq_consensus::Error),

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use revoq_consensus::Error as Consensus;
 use revoq_credentials::{NameError, Outcome, Refusal};
 use revoq_proto::convert::ConvertError;
+use revoq_proto::repeat;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tracing::error;
@@ -17,7 +18,7 @@ use crate::error::Error;
 pub(crate) const STOPPED: &str = "this replica has stopped; another one serves";
 
 /// What was to change has this state already.
-pub(crate) const ALREADY: &str = "already-bin";
+const ALREADY: &str = "already-bin";
 /// The request was carried out before, and came to this.
 const REPEATED: &str = "repeated-bin";
 /// What is wrong in a request, ...
@@ -50,6 +51,7 @@ pub(crate) fn status(error: Error) -> Status {
             say(ALREADY, from.to_string().as_bytes());
         }
         Error::Repeated(outcome) => say(REPEATED, &revoq_rows::encode(outcome)),
+        Error::NothingToDelete { revision, .. } => return repeat::with_revision(status, revision.0),
         _ => {}
     }
     status
@@ -87,7 +89,7 @@ pub(crate) fn http_code(code: Code) -> StatusCode {
 fn code(error: &Error) -> Code {
     match error {
         Error::Invalid { .. } => Code::InvalidArgument,
-        Error::NotFound { .. } => Code::NotFound,
+        Error::NotFound { .. } | Error::NothingToDelete { .. } => Code::NotFound,
         Error::Precondition(_) => Code::FailedPrecondition,
         Error::Forbidden(_) => Code::PermissionDenied,
         Error::Unauthenticated(_) => Code::Unauthenticated,

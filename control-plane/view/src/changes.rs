@@ -36,7 +36,7 @@ pub struct TransitionResult {
     /// What is counted, for people: `certificate`, `password`, `token`, or `credential` for any of them.
     #[serde(skip)]
     pub noun: &'static str,
-    /// Null if nothing was changed.
+    /// The revision whose fence to wait for, also if an earlier request made the change. Null for a dry run.
     pub revision: Option<u64>,
     /// Credentials whose state changes.
     pub credentials: u64,
@@ -51,6 +51,9 @@ pub struct TransitionResult {
     /// ... with the messages that wait in them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages_waiting: Option<u64>,
+    /// Consequences that the caller may not expect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// With `--wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
@@ -78,6 +81,7 @@ impl TransitionResult {
             messages_waiting: dry_run.then(|| wire.sessions.iter().map(|node| node.waiting).sum()),
             // One that is of no node counts kept sessions only.
             sessions: wire.sessions.into_iter().filter(|of| of.node > 0).map(NodeCount::from).collect(),
+            warnings: wire.warnings,
             fence: None,
         }
     }

@@ -17,6 +17,7 @@ pub(super) async fn show(
     wait: WaitArgs,
     text: String,
 ) -> Result<(), Error> {
+    app.warn(&change.warnings);
     let waited = wait.run(api, change.revision).await;
     let failed = waited.map(|fence| change.fence = fence).err();
     app.screen.either(&change, || {

@@ -78,9 +78,6 @@ async fn set(app: &mut App<'_>, arguments: SetArgs) -> Result<(), Error> {
     let request = v1::SetSettingRequest { key: arguments.key.clone(), value: value.clone(), before: None };
     let call = |channel, request| async move { SettingsClient::new(channel).set(request).await };
     let change = Change::from(api.change(request, call).await?);
-    for warning in &change.warnings {
-        app.note(&format!("Warning: {warning}"));
-    }
     let value = if arguments.default { "its default" } else { value.as_str() };
     let text = format!("{} is set to {value}; revision {}\n", arguments.key, change.revision);
     changed::show(app, &api, change, arguments.wait, text).await

@@ -4,8 +4,8 @@ use std::io::{BufRead as _, IsTerminal as _};
 use clap::Args;
 use revoq_credentials::{RevocationReason, Selector, Transition};
 use revoq_proto::convert::values::to_transition;
-use revoq_proto::v1;
 use revoq_proto::v1::credentials_client::CredentialsClient;
+use revoq_proto::{repeat, v1};
 
 use crate::api::Api;
 use crate::app::App;
@@ -66,12 +66,25 @@ pub async fn run(
     how: &TransitionArgs,
 ) -> Result<(), Error> {
     let (api, target) = (app.api()?, target.into());
-    let asks = is_final(transition) && !names_one(&target.selector) && !how.dry_run && !how.yes;
+    // Whoever gives this reason probably expects to undo it.
+    let is_hold = transition == Transition::Revoke(RevocationReason::CertificateHold);
+    let asks = is_final(transition) && (is_hold || !names_one(&target.selector)) && !how.dry_run && !how.yes;
+    let mut warned = Vec::new();
     if asks && a_person_is_there() {
-        let preview = request(&api, &target, transition, how, true).await?;
+        let (preview, _) = request(&api, &target, transition, how, true).await?;
+        app.warn(&preview.warnings);
         confirm(app, preview.summary().trim_end())?;
+        warned = preview.warnings;
     }
-    let mut result = request(&api, &target, transition, how, how.dry_run).await?;
+    let (mut result, repeat) = request(&api, &target, transition, how, how.dry_run).await?;
+    if result.warnings != warned {
+        app.warn(&result.warnings);
+    }
+    // A repeat is a refusal. With `--wait` it is reported after the fence, so that it too means "effective everywhere".
+    let repeat = match repeat {
+        Some(refusal) if !how.wait.wait => return Err(refusal),
+        repeat => repeat,
+    };
     if let Some(revision) = result.revision {
         match how.wait.run(&api, revision).await {
             Ok(fence) => result.fence = fence,
@@ -83,16 +96,18 @@ pub async fn run(
         }
     }
     show(app, &result)?;
-    demand_effective(result.fence.as_ref())
+    demand_effective(result.fence.as_ref())?;
+    repeat.map_or(Ok(()), Err)
 }
 
+/// The result, and the refusal if the target was already in the requested state.
 async fn request(
     api: &Api,
     target: &Target,
     transition: Transition,
     how: &TransitionArgs,
     dry_run: bool,
-) -> Result<TransitionResult, Error> {
+) -> Result<(TransitionResult, Option<Error>), Error> {
     let (wire, reason) = to_transition(transition);
     let request = v1::TransitionRequest {
         transition: wire.into(),
@@ -102,9 +117,16 @@ async fn request(
         dry_run,
     };
     let call = |channel, request| async move { CredentialsClient::new(channel).transition(request).await };
-    let answer = if dry_run { api.read(request, call).await? } else { api.change(request, call).await? };
+    let answer = if dry_run { api.read(request, call).await } else { api.change(request, call).await };
+    let (answer, repeat) = match answer {
+        Err(Error::Status(status)) => match repeat::unchanged(&status) {
+            Some(answer) => (answer, Some(Error::Status(status))),
+            None => return Err(Error::Status(status)),
+        },
+        answer => (answer?, None),
+    };
     let selector = target.text(&answer.serial);
-    Ok(TransitionResult::new(transition.to_string(), selector, target.noun(), dry_run, answer))
+    Ok((TransitionResult::new(transition.to_string(), selector, target.noun(), dry_run, answer), repeat))
 }
 
 fn show(app: &mut App<'_>, result: &TransitionResult) -> Result<(), Error> {

@@ -6,17 +6,29 @@ use futures_util::StreamExt;
 use revoq_credentials::Revision;
 use revoq_proto::convert::{event_for_administrator, transition};
 use revoq_proto::v1::credentials_server::Credentials;
-use revoq_proto::{WATCH_REVISION, v1};
+use revoq_proto::{WATCH_REVISION, repeat, v1};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::selector::asked;
 use super::sessions::counts;
-use super::{Api, answer, call};
+use super::{Api, call};
+use crate::error::Error;
 use crate::fences::{FenceNode, FenceState, FenceUpdate};
 use crate::lease::micros;
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+impl Api {
+    /// `Credentials.Transition` for REST and the console, where repeating a state change succeeds.
+    pub(crate) async fn ensure_state(
+        &self,
+        request: Request<v1::TransitionRequest>,
+    ) -> Result<Response<v1::TransitionResponse>, Status> {
+        let result = Credentials::transition(self, request).await;
+        result.or_else(|status| repeat::unchanged(&status).map(Response::new).ok_or(status))
+    }
+}
 
 #[async_trait]
 impl Credentials for Api {
@@ -25,20 +37,22 @@ impl Credentials for Api {
         request: Request<v1::TransitionRequest>,
     ) -> Result<Response<v1::TransitionResponse>, Status> {
         let (caller, request) = call(request);
-        answer(async {
-            let asked = asked(request.selector.unwrap_or_default())?;
-            let transition = transition(request.transition, request.reason)?;
-            let (comment, dry_run) = (request.comment, request.dry_run);
-            let done = self.operations.transition(&caller, asked, transition, comment, dry_run).await?;
-            Ok(v1::TransitionResponse {
-                revision: done.revision.0,
-                credentials: done.credentials,
-                unchanged: done.unchanged,
-                sessions: counts(done.sessions),
-                serial: done.serial.map(|serial| serial.as_bytes().to_vec().into()).unwrap_or_default(),
-            })
-        })
-        .await
+        let asked = asked(request.selector.unwrap_or_default())?;
+        let transition = transition(request.transition, request.reason).map_err(Error::from)?;
+        let (comment, dry_run) = (request.comment, request.dry_run);
+        let done = self.operations.transition(&caller, asked, transition, comment, dry_run).await?;
+        let response = v1::TransitionResponse {
+            revision: done.revision.0,
+            credentials: done.credentials,
+            unchanged: done.unchanged,
+            sessions: counts(done.sessions),
+            serial: done.serial.map(|serial| serial.as_bytes().to_vec().into()).unwrap_or_default(),
+            warnings: done.warnings,
+        };
+        match done.repeat {
+            None => Ok(Response::new(response)),
+            Some(refusal) => Err(repeat::with_unchanged(Error::Refused(refusal).into(), &response)),
+        }
     }
 
     type FenceStream = Answers<v1::FenceUpdate>;

@@ -2,10 +2,9 @@
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
-use axum::response::Redirect;
+use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 use revoq_proto::v1;
-use revoq_proto::v1::credentials_server::Credentials as _;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::settings_server::Settings as _;
 use revoq_view::{TransitionResult, plural};
@@ -14,7 +13,7 @@ use serde::Deserialize;
 use super::answer::{Answer, Form, Query, answer};
 use super::layout::{Place, page as laid_out};
 use super::signed_in::SignedIn;
-use super::{Console, Problem, link, parts};
+use super::{Console, Problem, fence, link, parts};
 use crate::access::Caller;
 use crate::api::ask;
 use crate::rest::Reason;
@@ -62,6 +61,21 @@ enum Kind {
 /// Where one thinks about a change.
 pub(super) fn address(transition: &str, kind: &str, tenant: &str, name: &str) -> String {
     link::with("/change", &[("transition", transition), ("kind", kind), ("tenant", tenant), ("name", name)])
+}
+
+impl Kind {
+    /// Its name in a URL.
+    fn name(self) -> &'static str {
+        match self {
+            Kind::Device => "device",
+            Kind::Certificate => "certificate",
+            Kind::Password => "password",
+            Kind::Token => "token",
+            Kind::Authority => "authority",
+            Kind::Tenant => "tenant",
+            Kind::Label => "label",
+        }
+    }
 }
 
 impl Transition {
@@ -144,7 +158,7 @@ impl Change {
             comment: comment.trim().to_owned(),
             dry_run,
         };
-        Ok(ask(caller, message, |request| console.api.transition(request)).await?)
+        Ok(ask(caller, message, |request| console.api.ensure_state(request)).await?)
     }
 }
 
@@ -163,6 +177,7 @@ pub(super) async fn page(
     };
     let (verb, subject) = (change.transition.verb(), change.subject());
     let cuts = change.transition != Transition::Reactivate;
+    let suspension = address("suspend", change.kind.name(), &change.tenant, &change.name);
     let content = html! {
         @match rehearsed {
             Ok(rehearsed) => (effect(&change, rehearsed)),
@@ -170,6 +185,9 @@ pub(super) async fn page(
         }
         @if can_go_on {
             p { (change.transition.meaning()) }
+            @if change.transition == Transition::Revoke {
+                p { "For a temporary hold, " a href=(suspension) { "suspend it" } " instead." }
+            }
             @if cuts { (bound(&console, browser.caller()).await?) }
             (form(change.transition, &back(&headers)))
         }
@@ -188,6 +206,10 @@ fn effect(change: &Change, rehearsed: v1::TransitionResponse) -> Markup {
             @if change.transition != Transition::Reactivate { ", " (plural(total, "session")) @if total == 1 { " is" } @else { " are" } " cut" }
             "."
         }
+        @if done.credentials == 0 && done.unchanged > 0 {
+            p { "No credential changes its state. Continue to see whether every broker node has confirmed that state." }
+        }
+        (parts::warnings(&done.warnings))
         @if total > 0 { (parts::table("Sessions that are cut", ["Broker node", "Sessions"], rows)) }
         @if let Some(away @ 1..) = done.sessions_away {
             p { (plural(away, "kept session")) " of absent clients " @if away == 1 { "is" } @else { "are" } " discarded, with "
@@ -250,7 +272,11 @@ pub(super) async fn make(
     browser: SignedIn,
     Query(change): Query<Change>,
     Form(decision): Form<Decision>,
-) -> Result<Redirect, Problem> {
+) -> Result<Response, Problem> {
     let done = change.ask(&console, browser.caller(), Some(decision)).await?;
-    Ok(Redirect::to(&format!("/fences/{}", done.revision)))
+    if done.warnings.is_empty() {
+        return Ok(Redirect::to(&format!("/fences/{}", done.revision)).into_response());
+    }
+    // A redirect would lose the warnings.
+    Ok(fence::with_warnings(&console, &browser, done.revision, &done.warnings).await?.into_response())
 }

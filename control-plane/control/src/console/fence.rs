@@ -22,16 +22,27 @@ pub(super) async fn page(
     browser: SignedIn,
     Path(revision): Path<u64>,
 ) -> Answer {
+    with_warnings(&console, &browser, revision, &[]).await
+}
+
+/// The page of a fence, below the warnings of the change that was just made.
+pub(super) async fn with_warnings(
+    console: &Console,
+    browser: &SignedIn,
+    revision: u64,
+    warnings: &[String],
+) -> Answer {
     let caller = browser.caller();
     let changes = console.api.operations.audit_at(&caller, Revision(revision)).await?;
     let changes: Vec<_> = changes.iter().map(|entry| AuditEntry::from(v1::AuditEntry::from(entry))).collect();
-    let (now, goes_on) = fence(&console, &caller, revision).await?;
+    let (now, goes_on) = fence(console, &caller, revision).await?;
     let follow = goes_on.then(|| format!("/live/fences/{revision}"));
     answer(laid_out(
         Place::Audit,
         &format!("Revision {revision}"),
-        &browser,
+        browser,
         html! {
+            (parts::warnings(warnings))
             @for change in &changes { (what(change)) }
             div data-live=[follow] { (now) }
         },

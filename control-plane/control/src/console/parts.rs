@@ -19,6 +19,11 @@ pub(super) fn prose(text: &str) -> Markup {
     }
 }
 
+/// The warnings of an operation, a paragraph each.
+pub(super) fn warnings(warnings: &[String]) -> Markup {
+    html! { @for warning in warnings { p .warning { "Warning: " (prose(warning)) "." } } }
+}
+
 /// A text with the beginnings of its long identifiers; the whole of one shows when it is pointed at.
 pub(super) fn short(text: &str) -> Markup {
     html! {

@@ -24,6 +24,7 @@ mod once;
 pub(crate) mod pages;
 mod passwords;
 mod policies;
+mod repeats;
 mod resize;
 mod restore;
 mod retained;

@@ -14,7 +14,7 @@ use tonic::Status;
 use tracing::warn;
 
 use super::links::Linked;
-use super::{Asked, Operations};
+use super::{Asked, Operations, warnings};
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::fences::FenceUpdate;
@@ -37,6 +37,10 @@ pub(crate) struct Transitioned {
     pub(crate) sessions: Vec<SessionCount>,
     /// Of the two numbers that the digits of a serial number could be, the one that names something.
     pub(crate) serial: Option<Serial>,
+    /// Consequences that the caller may not expect. Every front end shows them, also for a dry run.
+    pub(crate) warnings: Vec<String>,
+    /// Set if the one thing selected was already in the requested state. The fence of `revision` covers that change.
+    pub(crate) repeat: Option<Refusal>,
 }
 
 impl Operations {
@@ -53,11 +57,17 @@ impl Operations {
         check_comment(&comment)?;
         let (serial, done) = if dry_run {
             let named = self.named(permit, asked).await?;
-            (named.serial, self.rehearse_transition(permit, named.selector, transition, comment).await?)
+            (named.serial, self.rehearse_transition(permit, named.selector, transition, comment).await)
         } else {
-            let named = self.named_for(permit, &transition.to_string(), asked).await?;
-            (named.serial, self.carry_out(permit, named.selector, transition, comment).await?)
+            match self.named_for(permit, &transition.to_string(), asked).await {
+                Ok(named) => {
+                    (named.serial, self.carry_out(permit, named.selector, transition, comment).await)
+                }
+                Err(error) => (None, Err(error)),
+            }
         };
+        let mut done = self.or_repeat(permit, transition, dry_run, done).await?;
+        done.warnings.extend(warnings::of_transition(transition));
         Ok(Transitioned { serial, ..done })
     }
 

@@ -1,7 +1,9 @@
 //! What stands open, for people: with the command that closes it.
 
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::{Anonymous, ClientCertificate, Drained, Settings, TenantName, query};
+use revoq_credentials::{
+    Anonymous, ClientCertificate, Drained, RevocationReason, Settings, TenantName, Transition, query,
+};
 use revoq_rows::{ReadError, Reader};
 
 /// Tenants that a warning names, and drained nodes that are named.
@@ -20,6 +22,15 @@ pub(super) fn of(settings: &Settings) -> Vec<String> {
     vec![format!(
         "client_certificate is {client_certificate}, so {open}: to end that, `revoqctl setting set anonymous refuse`"
     )]
+}
+
+/// X.509 lets a CA lift a `certificateHold`, so callers expect it to be temporary.
+pub(super) fn of_transition(transition: Transition) -> Option<String> {
+    (transition == Transition::Revoke(RevocationReason::CertificateHold)).then(|| {
+        "a revocation is permanent, even with reason certificateHold; for a temporary hold use `suspend` (state \
+         `suspended`), which `reactivate` undoes"
+            .to_owned()
+    })
 }
 
 /// Of drained broker nodes that are gone: nobody would look for the reason when they come back. The first

@@ -3,12 +3,13 @@
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use revoq_proto::repeat;
 use serde::Serialize;
 use tonic::Status;
 use utoipa::ToSchema;
 
 use crate::error::Error;
-use crate::status::{ALREADY, FIELD, REMEDY, http_code, said};
+use crate::status::{FIELD, REMEDY, http_code, said};
 
 /// What is wrong, and what to do next.
 #[derive(Debug, Serialize, ToSchema)]
@@ -25,9 +26,9 @@ pub(super) struct Problem {
     /// What to do next.
     #[serde(skip_serializing_if = "Option::is_none")]
     remedy: Option<String>,
-    /// What was to change has that state already.
-    #[serde(skip)]
-    pub(super) is_so: bool,
+    /// When there is nothing to delete: a revision whose fence covers any earlier deletion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    revision: Option<u64>,
 }
 
 impl Problem {
@@ -39,7 +40,7 @@ impl Problem {
             detail: detail.into(),
             field: None,
             remedy: None,
-            is_so: false,
+            revision: None,
         }
     }
 
@@ -71,11 +72,11 @@ impl Problem {
 
 impl From<Status> for Problem {
     fn from(status: Status) -> Problem {
-        let [field, remedy, already] = [FIELD, REMEDY, ALREADY].map(|key| said(&status, key));
+        let [field, remedy] = [FIELD, REMEDY].map(|key| said(&status, key));
         Problem {
             field,
             remedy,
-            is_so: already.is_some(),
+            revision: repeat::revision(&status),
             ..Problem::new(http_code(status.code()), status.message())
         }
     }

@@ -5,7 +5,6 @@ use axum::extract::State;
 use revoq_credentials::{RevocationReason, Transition};
 use revoq_proto::convert::values;
 use revoq_proto::v1;
-use revoq_proto::v1::credentials_server::Credentials as _;
 use revoq_proto::v1::selector::Selector;
 use revoq_view::{Target, TransitionResult};
 use serde::Deserialize;
@@ -14,7 +13,7 @@ use utoipa::ToSchema;
 use super::answer::{Body, OfTenant, Path, Query};
 use super::guard::DryRun;
 use super::program::Program;
-use super::{Answer, Problem, Rest};
+use super::{Answer, Rest};
 use crate::access::Caller;
 use crate::api::ask;
 use crate::error::Error;
@@ -139,8 +138,8 @@ async fn put_state(
     let selector = v1::Selector { selector: Some(selector) };
     let target = revoq_credentials::Selector::try_from(selector.clone()).map_err(Error::from)?.into();
     let (transition, message) = wire(selector, wanted, dry_run);
-    let answer = ask(caller, message, |request| rest.api.transition(request)).await;
-    result(transition, &target, dry_run, answer.map_err(Problem::from)).map(Json)
+    let answer = ask(caller, message, |request| rest.api.ensure_state(request)).await?;
+    Ok(Json(result(transition, &target, dry_run, answer)))
 }
 
 /// What asks for a state.
@@ -165,20 +164,13 @@ pub(super) fn wire(
     (transition, message)
 }
 
-/// What came of it. Who asks for a state that is there already is not refused.
+/// The response as `revoqctl --output json` prints it.
 pub(super) fn result(
     transition: Transition,
     target: &Target,
     dry_run: bool,
-    answer: Result<v1::TransitionResponse, Problem>,
-) -> Result<TransitionResult, Problem> {
-    let is_so = answer.as_ref().is_err_and(|problem| problem.is_so);
-    let answer = match answer {
-        Err(_) if is_so => v1::TransitionResponse { unchanged: 1, ..Default::default() },
-        answer => answer?,
-    };
+    answer: v1::TransitionResponse,
+) -> TransitionResult {
     let selected = target.text(&answer.serial);
-    let mut done = TransitionResult::new(transition.to_string(), selected, target.noun(), dry_run, answer);
-    done.revision.take_if(|_| is_so);
-    Ok(done)
+    TransitionResult::new(transition.to_string(), selected, target.noun(), dry_run, answer)
 }

@@ -2,7 +2,6 @@
 
 use axum::Json;
 use revoq_credentials::{Issuer, Outcome, Selector, TenantName, x509};
-use revoq_proto::v1::credentials_server::Credentials;
 use revoq_proto::{pem, v1};
 use revoq_view::{IssuerName, Target, Timestamp, TransitionResult};
 use serde::Deserialize;
@@ -128,17 +127,17 @@ pub(super) async fn transition(
     let NewTransition { selector, state, reason, comment } = new;
     let target = selector.target(&tenant)?;
     let (transition, message) = wire(target.wire.clone(), PutState { state, reason, comment }, dry_run);
-    let done = asker.ask(message, |request| Credentials::transition(&asker.api, request)).await;
-    let (answer, made): (_, fn(_) -> _) = match done {
-        Ok(Done::Now(answer)) => (Ok(answer), Made::now),
-        Ok(Done::Before(Outcome { revision, changed: credentials, unchanged, .. })) => {
+    let result = |answer| result(transition, &target, dry_run, answer);
+    Ok(Json(match asker.ask(message, |request| asker.api.ensure_state(request)).await? {
+        Done::Now(answer) => Made::now(result(answer)),
+        Done::Before(Outcome { revision, changed: credentials, unchanged, .. }) => {
             let revision = revision.0;
-            (
-                Ok(v1::TransitionResponse { revision, credentials, unchanged, ..Default::default() }),
-                Made::before,
-            )
+            Made::before(result(v1::TransitionResponse {
+                revision,
+                credentials,
+                unchanged,
+                ..Default::default()
+            }))
         }
-        Err(problem) => (Err(problem), Made::now),
-    };
-    Ok(Json(made(result(transition, &target, dry_run, answer)?)))
+    }))
 }

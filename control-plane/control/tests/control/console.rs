@@ -194,6 +194,22 @@ async fn a_device_is_found_stopped_and_let_in_again() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_is_warned_about_and_a_repeat_leads_to_the_fence() -> Result<()> {
+    let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
+    let browser = Browser::sign_in(&replicas).await?;
+    let (code, page) = browser.ask("/issue", &["-d", "tenant=default", "-d", "device=pump"]).await?;
+    ensure!(code == 200, "{page}");
+    let address = "/change?transition=revoke&kind=device&tenant=default&name=pump";
+    let (_, page) = browser.ask(address, &[]).await?;
+    ensure!(page.contains("/change?transition=suspend&amp;kind=device"), "{page}");
+    let (code, page) = browser.ask(address, &["-d", "reason=certificateHold"]).await?;
+    ensure!(code == 200 && page.contains("is permanent") && page.contains("id=\"fence\""), "{page}");
+    let (code, page) = browser.ask(address, &["-L", "-d", "comment=again"]).await?;
+    ensure!(code == 200 && page.contains("id=\"fence\""), "{code}: {page}");
+    Ok(())
+}
+
 fn tone(state: &str) -> &str {
     if state == "active" { "good" } else { "bad" }
 }

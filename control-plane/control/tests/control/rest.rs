@@ -4,6 +4,7 @@ mod description;
 mod dry_runs;
 mod making;
 mod reading;
+mod repeats;
 
 use std::path::Path;
 

@@ -1,0 +1,44 @@
+//! State changes that repeat an earlier one.
+//!
+//! The caller may have lost the first response. A fence covers every earlier revision, so the current revision lets it
+//! wait for that change.
+
+use revoq_credentials::{Refusal, Revision, State, Transition};
+
+use super::Operations;
+use super::transitions::Transitioned;
+use crate::access::Permit;
+use crate::error::Error;
+
+impl Operations {
+    /// Passes on the result of a transition, with the current revision if the transition was refused as a repeat.
+    pub(super) async fn or_repeat(
+        &self,
+        permit: Permit<'_>,
+        transition: Transition,
+        dry_run: bool,
+        result: Result<Transitioned, Error>,
+    ) -> Result<Transitioned, Error> {
+        match result {
+            Err(Error::Refused(refusal)) if is_repeat(&refusal) => {
+                let revision =
+                    if dry_run { Revision(0) } else { Revision(self.read(permit).await?.applied()) };
+                Ok(Transitioned { revision, unchanged: 1, repeat: Some(refusal), ..Default::default() })
+            }
+            // Most deletions leave no record, so a repeat cannot be told from a wrong name and remains an error.
+            Err(error @ (Error::NotFound { .. } | Error::Refused(Refusal::NotFound { .. })))
+                if transition == Transition::Delete && !dry_run =>
+            {
+                let revision = Revision(self.read(permit).await?.applied());
+                Err(Error::NothingToDelete { cause: Box::new(error), revision })
+            }
+            result => result,
+        }
+    }
+}
+
+fn is_repeat(refusal: &Refusal) -> bool {
+    let Refusal::Illegal { from, to, .. } = refusal else { return false };
+    // Reactivating a credential that was never used makes it inactive.
+    from == to || (*from, *to) == (State::Inactive, State::Active)
+}
