@@ -2,6 +2,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use revoq_proto::convert::policies as convert;
 use revoq_proto::v1;
 use revoq_proto::v1::apply_policy_request::Beside;
 use revoq_proto::v1::policies_server;
@@ -42,7 +43,8 @@ impl policies_server::Policies for Policies {
         request: Request<v1::ApplyPolicyRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let v1::ApplyPolicyRequest { policy, clients, beside } = request.into_inner();
-        let name = policy.clone().unwrap_or_default().name;
+        let (tenant, parsed) = convert::policy(&policy.unwrap_or_default()).expect("a policy");
+        let (name, policy) = (parsed.name.to_string(), Some(convert::to_policy(&tenant, &parsed)));
         if let Some(Beside { policy, clients }) = beside {
             self.change(&policy, |known| known.clients = Vec::from_iter(clients))?;
         }

@@ -1,6 +1,6 @@
 //! Policies: what clients may do.
 
-use revoq_credentials::policy::Action;
+use revoq_credentials::policy::{Action, lint};
 use revoq_credentials::{Attachment, PolicyName, TenantName};
 use revoq_proto::convert::policies::{policy, to_policy};
 use revoq_proto::convert::{ConvertError, parse, parse_optional};
@@ -8,9 +8,9 @@ use revoq_proto::v1;
 use revoq_proto::v1::policies_server::Policies;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::{Api, answer, call, changed};
+use super::{Api, answer, call};
 use crate::error::Error;
-use crate::operations::{Client, ClientRequest, ClientStatement, ListedPolicy};
+use crate::operations::{Client, ClientRequest, ClientStatement, ListedPolicy, PolicyChange};
 
 #[async_trait]
 impl Policies for Api {
@@ -20,10 +20,15 @@ impl Policies for Api {
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let (caller, request) = call(request);
         answer(async {
-            let (tenant, policy) = policy(&request.policy.ok_or(ConvertError::missing("policy"))?)?;
+            let source = request.policy.ok_or(ConvertError::missing("policy"))?;
+            let (tenant, policy) = policy(&source)?;
             let attachment = request.clients.map(Attachment::try_from).transpose()?;
             let beside = request.beside.map(beside).transpose()?;
-            Ok(changed(self.operations.apply_policy(&caller, tenant, policy, attachment, beside).await?))
+            let mut change =
+                self.operations.apply_policy(&caller, tenant, policy, attachment, beside).await?;
+            // Only the source text has line numbers.
+            change.warnings.extend(lint(&source.text).iter().map(ToString::to_string));
+            Ok(changed(change))
         })
         .await
     }
@@ -120,6 +125,10 @@ impl Policies for Api {
         })
         .await
     }
+}
+
+fn changed(PolicyChange { revision, warnings }: PolicyChange) -> v1::ChangeResponse {
+    v1::ChangeResponse { revision: revision.0, warnings }
 }
 
 fn beside(wire: v1::apply_policy_request::Beside) -> Result<(PolicyName, Attachment), ConvertError> {

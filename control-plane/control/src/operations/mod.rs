@@ -66,7 +66,7 @@ pub(crate) use kept::{KeptSession, NamedSession, Place, SoughtSessions};
 pub(crate) use nodes::{NodeShare, Shares};
 pub(crate) use pages::{Part, PartOf};
 pub(crate) use passwords::new_verifier;
-pub(crate) use policies::ListedPolicy;
+pub(crate) use policies::{ListedPolicy, PolicyChange};
 pub(crate) use retained::RetainedPage;
 pub(crate) use rights::{Client, ClientStatement};
 pub(crate) use seen::Seen;

@@ -3,14 +3,22 @@
 use std::collections::BTreeMap;
 
 use revoq_credentials::{Attachment, Operation, Policy, PolicyName, Revision, TenantName, query};
+use tracing::warn;
 
 use super::pages::{Item, shorten};
-use super::{Listed, Operations, found_tenant};
-use crate::access::{Action, Caller, Reach};
+use super::{Listed, Operations, found_tenant, warnings};
+use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 
 /// Of each policy, a list names so many of those that it is for.
 const CLIENTS_LISTED: usize = 10;
+
+/// A committed change of a tenant's policies.
+pub(crate) struct PolicyChange {
+    pub(crate) revision: Revision,
+    /// About the tenant's policies as they are now.
+    pub(crate) warnings: Vec<String>,
+}
 
 /// A policy in a list.
 pub(crate) struct ListedPolicy {
@@ -38,10 +46,10 @@ impl Operations {
         policy: Policy,
         attachment: Option<Attachment>,
         beside: Option<(PolicyName, Attachment)>,
-    ) -> Result<Revision, Error> {
+    ) -> Result<PolicyChange, Error> {
         let permit = self.access.permit(caller, Action::ApplyPolicy, Reach::Tenant(&tenant))?;
-        let operation = Operation::ApplyPolicy { tenant, policy, attachment, beside };
-        Ok(self.fulfil(permit, operation).await?.revision)
+        let operation = Operation::ApplyPolicy { tenant: tenant.clone(), policy, attachment, beside };
+        self.change_policies(permit, &tenant, operation).await
     }
 
     pub(crate) async fn list_policies(
@@ -91,10 +99,10 @@ impl Operations {
         policy: PolicyName,
         attachment: Attachment,
         attached: bool,
-    ) -> Result<Revision, Error> {
+    ) -> Result<PolicyChange, Error> {
         let permit = self.access.permit(caller, Action::AttachPolicy, Reach::Tenant(&tenant))?;
-        let operation = Operation::SetAttachment { tenant, policy, attachment, attached };
-        Ok(self.fulfil(permit, operation).await?.revision)
+        let operation = Operation::SetAttachment { tenant: tenant.clone(), policy, attachment, attached };
+        self.change_policies(permit, &tenant, operation).await
     }
 
     pub(crate) async fn delete_policy(
@@ -102,8 +110,25 @@ impl Operations {
         caller: &Caller,
         tenant: TenantName,
         policy: PolicyName,
-    ) -> Result<Revision, Error> {
+    ) -> Result<PolicyChange, Error> {
         let permit = self.access.permit(caller, Action::DeletePolicy, Reach::Tenant(&tenant))?;
-        Ok(self.fulfil(permit, Operation::DeletePolicy { tenant, policy }).await?.revision)
+        self.change_policies(permit, &tenant, Operation::DeletePolicy { tenant: tenant.clone(), policy })
+            .await
+    }
+
+    async fn change_policies(
+        &self,
+        permit: Permit<'_>,
+        tenant: &TenantName,
+        operation: Operation,
+    ) -> Result<PolicyChange, Error> {
+        let revision = self.fulfil(permit, operation).await?.revision;
+        let check = async { Ok::<_, Error>(warnings::of_policies(&self.read(permit).await?, tenant)?) };
+        // The change is committed, so a failed check must not fail the request.
+        let warning = check.await.unwrap_or_else(|error| {
+            warn!(%error, "the policies were not checked after a change");
+            Some("the change is made, but it was not checked whether a policy allows `connect`".to_owned())
+        });
+        Ok(PolicyChange { revision, warnings: warning.into_iter().collect() })
     }
 }

@@ -1,8 +1,10 @@
 //! What stands open, for people: with the command that closes it.
 
+use std::collections::BTreeSet;
+
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::{
-    Anonymous, ClientCertificate, Drained, RevocationReason, Settings, TenantName, Transition, query,
+    Anonymous, ClientCertificate, Drained, Policy, RevocationReason, Settings, TenantName, Transition, query,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -31,6 +33,21 @@ pub(super) fn of_transition(transition: Transition) -> Option<String> {
          `suspended`), which `reactivate` undoes"
             .to_owned()
     })
+}
+
+/// Once a policy is attached, clients may do only what a policy allows, and that includes connecting.
+pub(super) fn of_policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<String>, ReadError> {
+    let mut policies = query::policies(reader, tenant)?;
+    let attached: BTreeSet<_> =
+        query::attachments(reader, tenant, None)?.into_iter().map(|(_, name)| name).collect();
+    let consequence = if attached.is_empty() {
+        format!("no policy of tenant {tenant} allows `connect`, so attaching one will refuse every client")
+    } else {
+        policies.retain(|policy| attached.contains(&policy.name));
+        format!("no policy in force in tenant {tenant} allows `connect`, so every client is refused")
+    };
+    let locks_out = !policies.is_empty() && !policies.iter().any(Policy::allows_connect);
+    Ok(locks_out.then(|| format!("{consequence}; add the line `allow connect`")))
 }
 
 /// Of drained broker nodes that are gone: nobody would look for the reason when they come back. The first

@@ -3,6 +3,7 @@
 mod description;
 mod dry_runs;
 mod making;
+mod policy_warnings;
 mod reading;
 mod repeats;
 

@@ -30,6 +30,7 @@
 
 mod attachment;
 mod filter;
+mod lint;
 mod pattern;
 mod policies;
 mod rules;
@@ -43,6 +44,7 @@ use std::fmt;
 use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 pub use attachment::Attachment;
+pub use lint::{PolicyWarning, lint};
 pub use pattern::Pattern;
 pub use policies::Policies;
 pub use rules::{Decision, Rules};
@@ -72,12 +74,21 @@ impl Policy {
     /// Names the first line that is not a statement. Without any statement, or with more than
     /// [`STATEMENTS_PER_POLICY_MAX`], it is no policy either.
     pub fn parse(name: PolicyName, text: &str) -> Result<Policy, PolicyError> {
-        Ok(Policy { name, statements: text::parse(text)? })
+        Ok(Policy {
+            name,
+            statements: text::parse(text)?.into_iter().map(|(_, statement)| statement).collect(),
+        })
     }
 
     /// In the order in which they are looked at: 1 to [`STATEMENTS_PER_POLICY_MAX`].
     pub fn statements(&self) -> &[Statement] {
         &self.statements
+    }
+
+    /// Whether its first statement about CONNECT allows it.
+    pub fn allows_connect(&self) -> bool {
+        let first = self.statements.iter().find(|statement| statement.actions.contains(&Action::Connect));
+        first.is_some_and(|statement| statement.effect == Effect::Allow)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::lint::QUOTES;
 use super::{Action, Effect, Pattern, Policy, QoS, Statement};
 use crate::limits::STATEMENTS_PER_POLICY_MAX;
 use crate::names::shorten;
@@ -19,8 +20,8 @@ pub struct PolicyError {
     pub remedy: String,
 }
 
-/// From 1 to [`STATEMENTS_PER_POLICY_MAX`] statements.
-pub(super) fn parse(text: &str) -> Result<Vec<Statement>, PolicyError> {
+/// From 1 to [`STATEMENTS_PER_POLICY_MAX`] statements, each with its line number.
+pub(super) fn parse(text: &str) -> Result<Vec<(usize, Statement)>, PolicyError> {
     // Some editors begin a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut statements = Vec::new();
@@ -31,7 +32,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Statement>, PolicyError> {
         if statements.len() == STATEMENTS_PER_POLICY_MAX {
             return Err(line.error(effect, "a policy has at most 100 statements; put the rest into another"));
         }
-        statements.push(statement(effect, &mut line)?);
+        statements.push((number, statement(effect, &mut line)?));
     }
     if statements.is_empty() {
         return Err(line.ended("give at least one statement, such as allow connect"));
@@ -52,8 +53,16 @@ fn statement(effect: &str, line: &mut Line<'_>) -> Result<Statement, PolicyError
             None => Ok(Statement { effect, actions, filter: None, qos: None, retain: None }),
         };
     }
-    let filter = Some(filter(line)?);
-    let (qos, retain) = conditions(line, actions.contains(&Action::Publish))?;
+    let is_misquoted = line.rest.trim_start().starts_with(|first| first != '"' && QUOTES.contains(&first));
+    let explain = |mut error: PolicyError| {
+        if is_misquoted {
+            "write the topic filter without quotes, or between straight double quotes (\")"
+                .clone_into(&mut error.remedy);
+        }
+        error
+    };
+    let filter = Some(filter(line).map_err(explain)?);
+    let (qos, retain) = conditions(line, actions.contains(&Action::Publish)).map_err(explain)?;
     Ok(Statement { effect, actions, filter, qos, retain })
 }
 

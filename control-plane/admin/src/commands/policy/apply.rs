@@ -2,7 +2,6 @@
 use std::path::Path;
 
 use revoq_credentials::{Attachment, Policy, PolicyName, TenantName};
-use revoq_proto::convert::policies::to_policy;
 use revoq_proto::v1;
 use revoq_proto::v1::apply_policy_request::Beside;
 use revoq_proto::v1::policies_client::PoliciesClient;
@@ -33,12 +32,12 @@ const SERVICE: &str = "service";
 pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), Error> {
     let (name, wait) = (&arguments.name, arguments.wait);
     let clients = arguments.clients.wire();
-    let policy = match (&arguments.file, name.name.as_str()) {
+    let source = match (&arguments.file, name.name.as_str()) {
         (Some(file), _) => read(name.name.clone(), file)?,
         (None, OWN_TOPICS) => {
             return own_topics(app, arguments, clients.unwrap_or_else(|| (&Attachment::Tenant).into())).await;
         }
-        (None, SERVICES) => ready_made(SERVICES, SERVICES_TEXT),
+        (None, SERVICES) => SERVICES_TEXT.to_owned(),
         (None, other) => {
             let remedy = format!(
                 "without a file, name a ready-made policy: {OWN_TOPICS} or {SERVICES}. For one of your own, give the file \
@@ -50,24 +49,27 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), 
     let api = app.api()?;
     ask_before_closing(app, &api, name, clients.as_ref()).await?;
     let whom = clients.clone().map(|clients| format!(", for {}", Clients::from(clients))).unwrap_or_default();
-    let change = apply(&api, name, &policy, clients, None).await?;
+    let change = apply(&api, name, &source, clients, None).await?;
     let text = format!("policy {} is applied{whom}; revision {}\n", name.name, change.revision);
     changed::show(app, &api, change, wait, text).await
 }
 
-fn read(name: PolicyName, file: &Path) -> Result<Policy, Error> {
-    Policy::parse(name, &files::read_text(file)?)
-        .map_err(|problem| Error::Policy { path: file.to_owned(), problem })
+/// The text of a valid policy file. It is sent unchanged, so that warnings name the file's own line numbers.
+fn read(name: PolicyName, file: &Path) -> Result<String, Error> {
+    let source = files::read_text(file)?;
+    Policy::parse(name, &source).map_err(|problem| Error::Policy { path: file.to_owned(), problem })?;
+    Ok(source)
 }
 
 async fn apply(
     api: &Api,
     name: &NameArgs,
-    policy: &Policy,
+    source: &str,
     clients: Option<v1::PolicyClients>,
     beside: Option<Beside>,
 ) -> Result<Change, Error> {
-    let policy = Some(to_policy(&name.tenant.tenant, policy));
+    let v1::PolicyName { tenant, name } = name.wire();
+    let policy = Some(v1::Policy { tenant, name, text: source.to_owned() });
     let request = v1::ApplyPolicyRequest { policy, clients, beside };
     let call = |channel, request| async move { PoliciesClient::new(channel).apply(request).await };
     api.change(request, call).await.map(Change::from)
@@ -82,10 +84,9 @@ async fn own_topics(
     let api = app.api()?;
     ask_before_closing(app, &api, &arguments.name, Some(&clients)).await?;
     make_services(app, &api, arguments).await?;
-    let policy = ready_made(OWN_TOPICS, OWN_TOPICS_TEXT);
     let service = Attachment::Label(SERVICE.parse().expect("a label"), None);
     let services = Beside { policy: SERVICES.to_owned(), clients: Some((&service).into()) };
-    let change = apply(&api, &arguments.name, &policy, Some(clients.clone()), Some(services)).await?;
+    let change = apply(&api, &arguments.name, OWN_TOPICS_TEXT, Some(clients.clone()), Some(services)).await?;
     let tenant = &arguments.name.tenant.tenant;
     let option = if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") };
     let text = format!(
@@ -101,23 +102,18 @@ async fn own_topics(
 
 /// A policy of that name that is there already keeps its statements: somebody may have written others.
 async fn make_services(app: &mut App<'_>, api: &Api, arguments: &ApplyArgs) -> Result<(), Error> {
-    let policy = ready_made(SERVICES, SERVICES_TEXT);
-    let name = NameArgs { name: policy.name.clone(), tenant: arguments.name.tenant.clone() };
+    let name = NameArgs { name: SERVICES.parse().expect("a name"), tenant: arguments.name.tenant.clone() };
     match show(api, name.wire()).await {
         Err(Error::Status(status)) if status.code() == Code::NotFound => {
-            apply(api, &name, &policy, None, None).await?;
+            apply(api, &name, SERVICES_TEXT, None, None).await?;
         }
         there => {
-            if there?.text != policy.to_string() {
+            if there?.text != SERVICES_TEXT {
                 app.note(&format!("There is a policy {SERVICES} already: it keeps its statements."));
             }
         }
     }
     Ok(())
-}
-
-fn ready_made(name: &str, text: &str) -> Policy {
-    Policy::parse(name.parse().expect("a name"), text).expect("statements")
 }
 
 #[cfg(test)]
@@ -127,7 +123,8 @@ mod tests {
     #[test]
     fn ready_made_policies_are_policies() {
         for (name, text) in [(OWN_TOPICS, OWN_TOPICS_TEXT), (SERVICES, SERVICES_TEXT)] {
-            assert_eq!(ready_made(name, text).to_string(), text);
+            let policy = Policy::parse(name.parse().expect("a name"), text).expect("statements");
+            assert_eq!(policy.to_string(), text);
         }
     }
 }

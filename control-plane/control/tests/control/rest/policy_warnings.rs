@@ -1,0 +1,36 @@
+//! Policies that are accepted but do not do what their author meant.
+
+use anyhow::{Result, ensure};
+use revoq_proto::v1;
+use serde_json::{Value, json};
+
+use super::{Program, on_loopback};
+use crate::support::Replicas;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_change_of_policies_reports_its_warnings() -> Result<()> {
+    let replicas = Replicas::start_with(1, on_loopback).await?;
+    let program = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?;
+    let policy = |name: &str, text: &str| json!({"name": name, "text": text});
+    let (all, locked_out) = (json!({"all": true}), "so every client is refused");
+    for (method, path, body, expected) in [
+        ("POST", "", policy("topics", "allow publish a"), &["attaching one will refuse"][..]),
+        ("POST", "", policy("door", "allow connect"), &[]),
+        ("POST", "/topics/attach", all.clone(), &[locked_out]),
+        ("POST", "/door/attach", all.clone(), &[]),
+        ("POST", "", policy("topics", "#\ndeny publish 'a'\nallow publish %u"), &["line 2: ", "${username}"]),
+        ("POST", "/door/detach", all.clone(), &[locked_out]),
+        ("POST", "/door/attach", all, &[]),
+        ("POST", "", policy("door", "deny connect\nallow connect"), &[locked_out]),
+        ("DELETE", "/door", Value::Null, &[locked_out]),
+        ("DELETE", "/topics", Value::Null, &[]),
+    ] {
+        let body = Some(body).filter(|body| !body.is_null());
+        let (code, done) = program.ask(0, method, &format!("/api/v1/policies{path}"), body).await?;
+        let warnings: Vec<_> =
+            done["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        ensure!(code < 300 && warnings.len() == expected.len(), "{method} {path}: {done}");
+        ensure!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{done}");
+    }
+    Ok(())
+}
