@@ -232,3 +232,28 @@ async fn programs_follow_and_publish_by_rest_while_replicas_come_and_go() -> Res
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn withhold_hides_retained_payloads_and_refuse_does_not() -> Result<()> {
+    let lab = Lab::start(1, 1).await?;
+    lab.set("sessions", "replicated").await?;
+    let pump = lab.issue("pump").await?;
+    publish(&lab, 0, &pump, &["-t", "state", "-q", "1", "-r", "-m", "secret"]).await?;
+    let table = lab.revoqctl_ok(&["retained", "list"]).await?;
+    ensure!(table.contains("secret"), "`refuse` shows it: {table}");
+
+    lab.revoqctl_ok(&["setting", "set", "message_access", "withhold", "--wait"]).await?;
+    let table = lab.revoqctl_ok(&["retained", "list"]).await?;
+    ensure!(table.contains("(withheld)") && !table.contains("secret"), "{table}");
+    let list: Value = serde_json::from_str(&lab.revoqctl_ok(&["retained", "list", "-o", "json"]).await?)?;
+    let item = &list["items"][0];
+    ensure!(item["payload"] == "" && item["payload_withheld"] == true && item["size"] == 6, "{item}");
+    for command in [&["message", "follow", "pump"][..], &["message", "publish", "state", "x"]] {
+        let refused = lab.revoqctl(command).await?;
+        ensure!(refused.code == 4 && refused.err.contains("message_access"), "{refused:?}");
+    }
+    let invalid = lab.revoqctl(&["setting", "set", "message_access", "never"]).await?;
+    ensure!(invalid.code == 2 && invalid.err.contains("refuse, allow, withhold"), "{invalid:?}");
+    lab.cluster.shutdown().await;
+    Ok(())
+}

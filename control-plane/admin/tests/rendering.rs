@@ -319,6 +319,7 @@ fn messages(album: &mut Album) {
             size: payload.len() as u64,
             payload: payload.to_vec().into(),
             published_ms: TIME,
+            ..Default::default()
         };
         RetainedMessage::new("default".to_owned(), wire, TIME + 90_000)
     };

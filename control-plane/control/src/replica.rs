@@ -210,8 +210,7 @@ impl Replica {
         let local = Caller::Local.to_string();
         self.plane.propose(&local, initialize).await??;
         let settings = config.settings.iter().cloned();
-        let settings =
-            settings.map(|(key, value)| Operation::SetSetting { key, value: Some(value), before: None });
+        let settings = settings.map(|(key, value)| Operation::set_setting(key, Some(value), None));
         let replicas = config.replicas.iter().map(|roster| Operation::Resize { replicas: roster.seats() });
         for operation in settings.chain(replicas) {
             self.plane.propose(&local, operation).await??;

@@ -20,6 +20,7 @@ use crate::records::{
 };
 use crate::restored::RecalledCertificate;
 use crate::selector::Selector;
+use crate::settings::{MESSAGE_ACCESS, MessageAccess};
 use crate::sign_in::SignInStep;
 use crate::state::Transition;
 
@@ -238,6 +239,14 @@ pub enum Operation {
         value: Option<String>,
         /// Only while this is its value.
         #[n(2)]
+        before: Option<String>,
+    },
+    /// Sets `message_access` to `withhold`. [`Operation::SetSetting`] refuses that value, because an older replica would
+    /// propose it without checking for the feature. Use [`Operation::set_setting`].
+    #[n(48)]
+    WithholdPayloads {
+        /// Only while this is the setting's value.
+        #[n(0)]
         before: Option<String>,
     },
     /// Credentials that authenticated. Makes inactive ones active; unknown ones are passed over.
@@ -508,6 +517,14 @@ pub enum Operation {
 }
 
 impl Operation {
+    /// The operation that gives a setting a value, or its default.
+    pub fn set_setting(key: String, value: Option<String>, before: Option<String>) -> Operation {
+        if key == MESSAGE_ACCESS && value == Some(MessageAccess::Withhold.to_string()) {
+            return Operation::WithholdPayloads { before };
+        }
+        Operation::SetSetting { key, value, before }
+    }
+
     /// Its name in events and in the audit log.
     pub fn action(&self) -> &str {
         match self {
@@ -528,7 +545,7 @@ impl Operation {
             Operation::Transition { transition: Transition::Reactivate, .. } => "reactivate",
             Operation::Transition { transition: Transition::Revoke(_), .. } => "revoke",
             Operation::Transition { transition: Transition::Delete, .. } => "delete",
-            Operation::SetSetting { .. } => "setting.set",
+            Operation::SetSetting { .. } | Operation::WithholdPayloads { .. } => "setting.set",
             Operation::RecordUsage { .. } => "activate",
             Operation::CreateJoinToken { .. } => "token.create",
             Operation::JoinNode { .. } => "node.join",
@@ -579,6 +596,7 @@ impl Operation {
             }
             Operation::Transition { selector, .. } => selector.to_string(),
             Operation::SetSetting { key, .. } => format!("setting {key}"),
+            Operation::WithholdPayloads { .. } => format!("setting {MESSAGE_ACCESS}"),
             Operation::RecordUsage { used, .. } => format!("{} credentials", used.len()),
             Operation::CreateJoinToken { token } => format!("join token for a {}", token.kind),
             Operation::JoinNode { node, .. } => format!("{} {}", node.kind, node.name),

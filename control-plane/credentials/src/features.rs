@@ -42,11 +42,13 @@ pub enum Feature {
     /// Administrators may show a token instead of a certificate, and let browsers in. What came of fences is kept. Requests may
     /// come again, and may depend on what a setting was.
     Access,
+    /// The setting `message_access` can be `withhold`.
+    WithheldPayloads,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 12] = [
+    pub const ALL: [Feature; 13] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -59,6 +61,7 @@ impl Feature {
         Feature::Drain,
         Feature::Restore,
         Feature::Access,
+        Feature::WithheldPayloads,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -76,6 +79,7 @@ impl Feature {
             Feature::Drain => "drain",
             Feature::Restore => "restore",
             Feature::Access => "access",
+            Feature::WithheldPayloads => "withheld-payloads",
         }
     }
 }
@@ -123,6 +127,7 @@ impl Operation {
                 administrator.tenant.as_ref().map(|_| Feature::TenantAdministrators)
             }
             Operation::SetSetting { key, .. } => settings::feature(key),
+            Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),
             Operation::AddToken { .. } | Operation::Transition { selector: Selector::Token(_), .. } => {
                 Some(Feature::Login)
             }

@@ -76,7 +76,7 @@ fn operation(entry: &AuditEntry) -> Option<Operation> {
         }
         "setting.set" => {
             let (key, value) = (subject.strip_prefix("setting ")?.to_owned(), Some(after.clone()));
-            Operation::SetSetting { key, value: value.filter(|value| !value.is_empty()), before: None }
+            Operation::set_setting(key, value.filter(|value| !value.is_empty()), None)
         }
         "administrator.add" => Operation::AddAdministrator { administrator: administrator(entry)? },
         "administrator.remove" => {

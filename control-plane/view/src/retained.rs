@@ -24,6 +24,9 @@ pub struct RetainedMessage {
     /// Whole for programs, in base64; for people it may be only the beginning.
     #[serde(serialize_with = "base64")]
     pub payload: Vec<u8>,
+    /// The payload is empty because the setting `message_access` is `withhold`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub payload_withheld: bool,
     /// When this was read.
     #[serde(skip)]
     pub age_ms: u64,
@@ -44,12 +47,16 @@ impl RetainedMessage {
             size: wire.size,
             published: wire.published_ms.into(),
             payload: wire.payload.into(),
+            payload_withheld: wire.payload_withheld,
             age_ms: time_ms.saturating_sub(wire.published_ms),
         }
     }
 
     /// How the payload begins: as text where it is text, else as bytes.
     fn beginning(&self) -> String {
+        if self.payload_withheld {
+            return "(withheld)".to_owned();
+        }
         let shown = self.payload.len().min(PAYLOAD_BYTES_SHOWN as usize);
         let (shown, is_cut) = (&self.payload[..shown], (shown as u64) < self.size);
         let Some(text) = text(shown, is_cut) else { return first_bytes(&self.payload, self.size) };

@@ -19,7 +19,8 @@ use crate::view::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMe
 pub enum Command {
     /// List retained messages, by topic
     ///
-    /// The table shows how each payload begins. JSON and YAML have it whole, in base64.
+    /// The table shows how each payload begins. JSON and YAML have it whole, in base64. Payloads are left out if the
+    /// setting `message_access` is `withhold`.
     List(ListArgs),
     /// Delete the retained messages of the topics that a filter matches
     ///

@@ -3,11 +3,10 @@
 use revoq_proto::convert::parse;
 use revoq_proto::v1;
 use revoq_proto::v1::retained_server::Retained;
-use revoq_shard::query::Content;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::{Api, answer, call};
-use crate::operations::RetainedPage;
+use crate::operations::{RetainedMessage, RetainedPage};
 
 #[async_trait]
 impl Retained for Api {
@@ -22,9 +21,7 @@ impl Retained for Api {
             let listed = self.operations.list_retained(&caller, page, page_size).await?;
             let messages = listed.messages.into_iter();
             Ok(v1::ListRetainedResponse {
-                messages: messages
-                    .map(|(topic, content)| message(topic, content, payload_bytes_max))
-                    .collect(),
+                messages: messages.map(|retained| message(retained, payload_bytes_max)).collect(),
                 next: listed.next,
                 time_ms: self.operations.now().0,
             })
@@ -48,11 +45,18 @@ impl Retained for Api {
 }
 
 /// 0 bytes of the payload are all of it.
-fn message(topic: String, content: Content, payload_bytes_max: u32) -> v1::RetainedMessage {
-    let Content { received, qos, mut payload } = content;
-    let size = payload.len() as u64;
+fn message(retained: RetainedMessage, payload_bytes_max: u32) -> v1::RetainedMessage {
+    let RetainedMessage { topic, received, qos, size, payload } = retained;
+    let (payload_withheld, mut payload) = (payload.is_none(), payload.unwrap_or_default());
     if payload_bytes_max > 0 {
         payload.truncate(usize::try_from(payload_bytes_max).unwrap_or(usize::MAX));
     }
-    v1::RetainedMessage { topic, qos: qos.into(), size, payload, published_ms: received }
+    v1::RetainedMessage {
+        topic,
+        qos: qos.into(),
+        size: size as u64,
+        payload,
+        published_ms: received,
+        payload_withheld,
+    }
 }

@@ -70,7 +70,7 @@ impl Operations {
 fn check_allowed(reader: &dyn Reader) -> Result<(), Error> {
     match query::settings(reader)?.message_access {
         MessageAccess::Allow => Ok(()),
-        MessageAccess::Refuse => Err(Error::Precondition(
+        MessageAccess::Refuse | MessageAccess::Withhold => Err(Error::Precondition(
             "administrators have no access to messages in this cluster; `revoqctl setting set message_access allow` gives it \
              to operators"
                 .to_owned(),

@@ -67,7 +67,7 @@ pub(crate) use nodes::{NodeShare, Shares};
 pub(crate) use pages::{Part, PartOf};
 pub(crate) use passwords::new_verifier;
 pub(crate) use policies::{ListedPolicy, PolicyChange};
-pub(crate) use retained::RetainedPage;
+pub(crate) use retained::{RetainedMessage, RetainedPage};
 pub(crate) use rights::{Client, ClientStatement};
 pub(crate) use seen::Seen;
 pub(crate) use serials::Asked;

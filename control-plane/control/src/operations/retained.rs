@@ -1,6 +1,7 @@
 //! Retained messages in the log of messages.
 
-use revoq_credentials::TenantName;
+use bytes::Bytes;
+use revoq_credentials::{MessageAccess, TenantName, query};
 use revoq_rows::Reader;
 use revoq_shard::Discard;
 use revoq_shard::query::{self as log, Content, Retained};
@@ -37,9 +38,21 @@ pub(crate) struct RetainedPage {
     pub(crate) after: String,
 }
 
-/// Some retained messages, with their topics, in order.
+/// A retained message as an administrator may see it.
+pub(crate) struct RetainedMessage {
+    pub(crate) topic: String,
+    /// When it was published, in milliseconds since the epoch.
+    pub(crate) received: u64,
+    pub(crate) qos: u8,
+    /// Of the payload, in bytes.
+    pub(crate) size: usize,
+    /// `None` if `message_access` withholds it.
+    pub(crate) payload: Option<Bytes>,
+}
+
+/// Some retained messages, ordered by topic.
 pub(crate) struct ListedRetained {
-    pub(crate) messages: Vec<(String, Content)>,
+    pub(crate) messages: Vec<RetainedMessage>,
     /// The next page begins behind this topic; empty: this was the last.
     pub(crate) next: String,
 }
@@ -65,12 +78,20 @@ impl Operations {
         let permit = self.access.permit(caller, Action::ListRetained, Reach::Tenant(&page.tenant))?;
         let (states, rows) = (self.read_messages(permit, NOT_IN_THE_LOG).await?, pages::rows(rows));
         found_tenant(&states.credentials, &page.tenant)?;
+        let is_readable = query::settings(&states.credentials)?.message_access != MessageAccess::Withhold;
         off_the_workers(move || {
             let (mut messages, mut bytes) = (Vec::new(), 0);
             let next = walk(&states.messages, &page, |retained| {
-                let content = retained.content()?;
-                bytes += content.payload.len() + retained.topic.len();
-                messages.push((retained.topic.to_string(), content));
+                let Content { received, qos, payload } = retained.content()?;
+                let (topic, size) = (retained.topic.to_string(), payload.len());
+                bytes += size + topic.len();
+                messages.push(RetainedMessage {
+                    topic,
+                    received,
+                    qos,
+                    size,
+                    payload: is_readable.then_some(payload),
+                });
                 Ok(messages.len() < rows && bytes < PAGE_BYTES)
             })?;
             Ok(ListedRetained { messages, next })

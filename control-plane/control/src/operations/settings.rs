@@ -2,7 +2,7 @@
 
 use revoq_credentials::settings::{Definition, definitions, replicated};
 use revoq_credentials::{
-    Anonymous, Applied, Change, ClientCertificate, Operation, Revision, Settings, query,
+    Anonymous, Applied, Change, ClientCertificate, Operation, Refusal, Revision, Settings, query,
 };
 
 use super::{Listed, Operations, sessions, warnings};
@@ -19,6 +19,14 @@ fn cut_off(now: &Settings, then: &Settings) -> Option<SessionFilter> {
         () if needs_certificate(then) && !needs_certificate(now) => Some(SessionFilter::WithoutCertificate),
         () if needs_credential(then) && !needs_credential(now) => Some(SessionFilter::WithoutCredential),
         () => None,
+    }
+}
+
+/// `apply` lists only the values that every release knows. The caller is told all of them.
+fn reworded(error: Error, key: &str, value: Option<&str>) -> Error {
+    match (error, Settings::default().set(key, value)) {
+        (Error::Refused(Refusal::Invalid { .. }), Err(invalid)) => Refusal::from(invalid).into(),
+        (error, _) => error,
     }
 }
 
@@ -48,13 +56,12 @@ impl Operations {
         let limit = sessions::limit(limit);
         let reader = self.read(permit).await?;
         let now = query::settings(&reader)?;
-        let operation = Operation::SetSetting {
-            key: key.to_owned(),
-            value: value.map(|value| replicated(key, value)),
-            before: None,
-        };
+        let value = value.map(|value| replicated(key, value));
+        let operation = Operation::set_setting(key.to_owned(), value.clone(), None);
         let event = match self.rehearse(&reader, permit, operation)? {
-            Applied { result: Err(refusal), .. } => return Err(refusal.into()),
+            Applied { result: Err(refusal), .. } => {
+                return Err(reworded(refusal.into(), key, value.as_deref()));
+            }
             Applied { event, .. } => event,
         };
         drop(reader);
@@ -81,7 +88,8 @@ impl Operations {
     ) -> Result<(Revision, Vec<String>), Error> {
         let permit = self.access.permit(caller, Action::SetSetting, Reach::Cluster)?;
         let value = value.map(|value| replicated(&key, value));
-        let revision = self.change(permit, Operation::SetSetting { key, value, before }).await?.revision;
+        let changed = self.change(permit, Operation::set_setting(key.clone(), value.clone(), before)).await;
+        let revision = changed.map_err(|error| reworded(error, &key, value.as_deref()))?.revision;
         Ok((revision, warnings::of(&query::settings(&self.read(permit).await?)?)))
     }
 }

@@ -126,6 +126,7 @@ fn carry_out(transaction: &mut Transaction<'_>, operation: &Operation) -> Result
         Operation::SetSetting { key, value, before } => {
             settings::set(transaction, key, value.as_deref(), before.as_deref())
         }
+        Operation::WithholdPayloads { before } => settings::withhold_payloads(transaction, before.as_deref()),
         Operation::RecordUsage { used, time } => usage::record(transaction, used, *time),
         Operation::CreateJoinToken { token } => nodes::create_token(transaction, token),
         Operation::JoinNode { token, node } => nodes::join(transaction, token, node),

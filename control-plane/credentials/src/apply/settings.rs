@@ -6,7 +6,7 @@ use crate::limits::{SEALED_BYTES_MAX, SETTING_BYTES_MAX};
 use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::records::SealedTicketKeys;
-use crate::settings::definitions;
+use crate::settings::{MESSAGE_ACCESS, MessageAccess, SettingError, definitions};
 use crate::transaction::{Draft, Transaction};
 
 use super::{Done, check_length};
@@ -18,6 +18,29 @@ pub(super) fn set(
     expected: Option<&str>,
 ) -> Result<Done, Error> {
     check_length("setting", key.len().max(value.map_or(0, str::len)), SETTING_BYTES_MAX)?;
+    // The refusal is written to the audit log, so its values and wording must match those of older replicas.
+    if let Some(value) = value.filter(|value| key == MESSAGE_ACCESS && !["refuse", "allow"].contains(value)) {
+        let remedy = "give one of refuse, allow".to_owned();
+        return Err(
+            Refusal::from(SettingError { key: key.to_owned(), value: value.to_owned(), remedy }).into()
+        );
+    }
+    write(transaction, key, value, expected)
+}
+
+pub(super) fn withhold_payloads(
+    transaction: &mut Transaction<'_>,
+    expected: Option<&str>,
+) -> Result<Done, Error> {
+    write(transaction, MESSAGE_ACCESS, Some(&MessageAccess::Withhold.to_string()), expected)
+}
+
+fn write(
+    transaction: &mut Transaction<'_>,
+    key: &str,
+    value: Option<&str>,
+    expected: Option<&str>,
+) -> Result<Done, Error> {
     let mut settings = query::settings(transaction)?;
     let before = settings.show(key).unwrap_or_default();
     settings.set(key, value).map_err(Refusal::from)?;

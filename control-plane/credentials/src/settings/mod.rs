@@ -69,10 +69,15 @@ pub enum Keeping {
     Replicated,
 }
 
+/// The key of [`Settings::message_access`].
+pub(crate) const MESSAGE_ACCESS: &str = "message_access";
+
 /// Whether administrators have to do with the messages of clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MessageAccess {
-    /// They see none that goes to clients, and publish none.
+    /// As [`MessageAccess::Refuse`], and retained messages are listed without their payloads.
+    Withhold,
+    /// They can neither follow nor publish messages, but can read retained payloads.
     Refuse,
     /// Operators may follow what clients publish, and publish themselves.
     Allow,
@@ -210,12 +215,12 @@ static DEFINITIONS: [Definition; 11] = [
         show: |settings| format_duration(settings.lease),
     },
     Definition {
-        key: "message_access",
+        key: MESSAGE_ACCESS,
         default: "refuse",
         unset: "refuse",
         feature: Some(Feature::Access),
-        description: "Whether operators may follow what clients publish, and publish messages themselves: refuse or allow. \
-                      The audit log says who did, and never what was in a message.",
+        description: "Access of administrators to messages. allow: operators may follow and publish them. refuse: nobody may, \
+                      but retained payloads can be read. withhold: no payload can be read. The audit log never holds a payload.",
         set: |settings, text| values::word(text, &mut settings.message_access),
         show: |settings| settings.message_access.to_string(),
     },
@@ -356,6 +361,7 @@ impl fmt::Display for Keeping {
 impl fmt::Display for MessageAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
+            MessageAccess::Withhold => "withhold",
             MessageAccess::Refuse => "refuse",
             MessageAccess::Allow => "allow",
         })

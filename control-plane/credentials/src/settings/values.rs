@@ -31,7 +31,7 @@ impl Word for Keeping {
 }
 
 impl Word for MessageAccess {
-    const ALL: &'static [Self] = &[MessageAccess::Refuse, MessageAccess::Allow];
+    const ALL: &'static [Self] = &[MessageAccess::Refuse, MessageAccess::Allow, MessageAccess::Withhold];
 }
 
 impl Word for StaleNew {

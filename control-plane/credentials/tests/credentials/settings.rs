@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use revoq_credentials::settings::{definitions, replicated};
 use revoq_credentials::{
-    Anonymous, Change, ClientCertificate, Feature, Operation, Refusal, Settings, StaleGrace, StaleNew, query,
+    Anonymous, Change, ClientCertificate, Feature, MessageAccess, Operation, Refusal, Settings, StaleGrace,
+    StaleNew, query,
 };
 
 use crate::support::Plane;
@@ -162,4 +163,24 @@ fn a_cluster_that_never_heard_of_anonymous_checks_nobody_until_it_is_told() {
     assert_eq!(plane.view.settings().anonymous, Anonymous::Allow);
     plane.run(set(Some("unchecked"))).expect("sets");
     assert_eq!(shown(&plane).as_deref(), Some("unchecked"));
+}
+
+#[test]
+fn withholding_payloads_needs_a_feature_and_leaves_the_older_command_as_it_was() {
+    let mut plane = Plane::new();
+    for value in ["withhold", "nothing"] {
+        let refusal = plane.run(set("message_access", Some(value))).expect_err("as older replicas do");
+        assert!(refusal.to_string().ends_with("give one of refuse, allow"), "{refusal}");
+    }
+    let withhold = Operation::set_setting("message_access".to_owned(), Some("withhold".to_owned()), None);
+    assert!(withhold.features().eq([Feature::WithheldPayloads]));
+    plane.run(withhold).expect("sets");
+    assert_eq!(plane.view.settings().message_access, MessageAccess::Withhold);
+    let entry = plane.last_entry();
+    assert_eq!(
+        [entry.action, entry.subject, entry.after],
+        ["setting.set", "setting message_access", "withhold"]
+    );
+    plane.run(set("message_access", None)).expect("resets");
+    assert_eq!(plane.view.settings().message_access, MessageAccess::Refuse);
 }
