@@ -9,7 +9,8 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::thread;
 
-use clap::Args;
+use clap::builder::PossibleValue;
+use clap::{Args, ValueEnum};
 use futures_util::{StreamExt as _, stream};
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, PASSWORDS_PER_DEVICE_MAX};
 use revoq_credentials::{DeviceName, Username, Verifier, check_iterations};
@@ -22,9 +23,9 @@ use crate::app::App;
 use crate::commands::arguments::TenantArg;
 use crate::commands::password;
 use crate::error::Error;
-use crate::password_list::{Entry, PasswordList, Problems, Secret};
+use crate::password_list::{Column, Entry, Options, PasswordList, Problems, Secret};
 use crate::progress::Progress;
-use crate::view::{List, PasswordsImported};
+use crate::view::{List, PasswordsImported, plural};
 use crate::{files, scram};
 
 /// Calls under way at once: the control plane writes the changes of all of them together.
@@ -39,6 +40,15 @@ pub struct ImportArgs {
     /// What the name of a device begins with, followed by the username, where the list names no device [default: nothing]
     #[arg(long, value_name = "PREFIX")]
     pub device_prefix: Option<DeviceName>,
+    /// The list has a row of column titles [default: detect it]
+    #[arg(long, conflicts_with = "no_header")]
+    pub header: bool,
+    /// Every row is a login
+    #[arg(long)]
+    pub no_header: bool,
+    /// The columns in order, such as username,password,ignore,device [default: by their titles]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", ignore_case = true)]
+    pub columns: Vec<Column>,
     /// Replace the passwords of usernames that have one, and cut their sessions [default: leave them alone]
     #[arg(long)]
     pub replace: bool,
@@ -53,6 +63,13 @@ pub struct ImportArgs {
     pub tenant: TenantArg,
 }
 
+impl ImportArgs {
+    fn options(&self) -> Options<'_> {
+        let has_header = (self.header || self.no_header).then_some(self.header);
+        Options { device_prefix: self.device_prefix.as_ref(), has_header, columns: &self.columns }
+    }
+}
+
 /// Does it.
 ///
 /// # Errors
@@ -63,7 +80,7 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ImportArgs) -> Result<(),
     let api = app.api()?.quiet();
     let wrong = |problems| Error::List { path: arguments.file.clone(), problems };
     let text = files::read_list(&arguments.file)?;
-    let list = PasswordList::parse(&text, arguments.device_prefix.as_ref()).map_err(wrong)?;
+    let list = PasswordList::parse(&text, &arguments.options()).map_err(wrong)?;
     remark(app, &list);
     let tenant = arguments.tenant.tenant.to_string();
     let request = v1::ListPasswordsRequest { tenant: tenant.clone(), ..Default::default() };
@@ -87,7 +104,15 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ImportArgs) -> Result<(),
 /// What may be meant otherwise.
 fn remark(app: &mut App<'_>, list: &PasswordList) {
     if let Some(line) = list.header {
-        app.note(&format!("Line {line} names the columns, and is no username."));
+        let columns: Vec<_> = list.columns.iter().filter_map(ValueEnum::to_possible_value).collect();
+        let columns = columns.iter().map(PossibleValue::get_name).collect::<Vec<_>>().join(",");
+        app.note(&format!(
+            "Line {line} names the columns and is not imported. They are read as with --columns {columns}."
+        ));
+    }
+    if let Some(first) = list.skipped.first() {
+        let lines = plural(list.skipped.len() as u64, "line");
+        app.note(&format!("Skipped {lines} above the column titles or repeating them, first line {first}."));
     }
     let has_space =
         |entry: &&Entry| matches!(&entry.secret, Secret::Password(password) if password.trim() != password);

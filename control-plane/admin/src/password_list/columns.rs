@@ -1,63 +1,40 @@
-//! Which columns a list has, and what separates them.
-//!
-//! A first line that names the columns decides. Without one, the separator is the character that stands in every line, and
-//! the first line shows whether there is a third column. Where several characters would do, none is guessed.
+//! Decides which column holds what, and reads a row accordingly.
 use std::borrow::Cow;
 use std::mem::take;
 
-/// What can separate columns. After a `:` comes the password to its end, without quotation marks, as in mosquitto's file.
-const SEPARATORS: [char; 4] = ['\t', ';', ',', ':'];
+use clap::ValueEnum;
 
-const WITHOUT_NAMES: [Column; 3] = [Column::Username, Column::Password, Column::Device];
+use super::fields::{Dialect, Line, UNCLOSED};
+use super::titles::{Row, Title};
 
-/// A line that says something.
-#[derive(Clone, Copy)]
-pub(super) struct Line<'a> {
-    /// From 1.
-    pub(super) number: usize,
-    pub(super) text: &'a str,
-}
+const DEFAULT_ORDER: [Column; 3] = [Column::Username, Column::Password, Column::Device];
+const NAME_THEM: &str = "name the columns in order, such as --columns username,password,ignore,device";
 
-/// All lines but comments and empty ones.
-pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
-    let lines = text.lines().enumerate().map(|(index, text)| Line { number: index + 1, text });
-    lines.filter(|line| !line.text.starts_with('#') && !is_empty(line.text))
-}
-
-/// Spreadsheets write the separators of an empty row, and `sep=;` for their own use.
-fn is_empty(line: &str) -> bool {
-    let line = line.strip_prefix("sep=").unwrap_or(line);
-    line.chars().all(|c| c.is_whitespace() || c == ',' || c == ';')
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Column {
+/// The content of a column.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Column {
+    /// The username
     Username,
+    /// The password, or a mosquitto hash
     Password,
+    /// The name of the device
     Device,
-}
-
-impl Column {
-    /// By its name in a header.
-    fn named(name: &str) -> Option<Column> {
-        let name = name.to_lowercase().replace([' ', '_', '-'], "");
-        match name.as_str() {
-            "username" | "user" | "userid" | "login" => Some(Column::Username),
-            "password" | "passwd" | "pass" | "pwd" => Some(Column::Password),
-            "device" | "devicename" | "deviceid" => Some(Column::Device),
-            _ => None,
-        }
-    }
+    /// Not imported
+    #[value(alias = "skip", alias = "_")]
+    Ignore,
 }
 
 /// The columns of a list.
 pub(super) struct Columns {
-    separator: char,
-    order: Vec<Column>,
-    is_named: bool,
+    dialect: Dialect,
+    pub(super) order: Vec<Column>,
+    /// The number of fields in a row, including empty ones at its end.
+    width: usize,
+    /// The header says that the passwords are hashed.
+    pub(super) is_hashed: bool,
 }
 
-/// What a line says.
+/// The values of a row.
 pub(super) struct Fields<'a> {
     pub(super) username: Cow<'a, str>,
     pub(super) password: Cow<'a, str>,
@@ -65,38 +42,56 @@ pub(super) struct Fields<'a> {
 }
 
 impl Columns {
-    /// Those of a list, which has a line at least.
-    ///
-    /// # Errors
-    /// What its first line must say.
-    pub(super) fn of(lines: &[Line<'_>]) -> Result<Columns, String> {
-        let first = lines.first().map_or("", |line| line.text);
-        for separator in SEPARATORS {
-            if let Some(order) = header(first, separator)? {
-                return Ok(Columns { separator, order, is_named: true });
-            }
+    /// The columns that a header names, unless `given` overrides them.
+    pub(super) fn with_header(header: &Row, given: &[Column]) -> Result<Columns, String> {
+        let order = if given.is_empty() { titled(&header.titles)? } else { given.to_vec() };
+        let password = order.iter().zip(&header.titles).find(|(column, _)| **column == Column::Password);
+        let is_hashed = matches!(password, Some((_, Title::Hash))) || header.titles.contains(&Title::Salt);
+        Columns { dialect: header.dialect, width: header.width.max(order.len()), order, is_hashed }.checked()
+    }
+
+    /// The `given` columns, or else the default ones. The first row shows whether there is one for the device.
+    pub(super) fn without_header(rows: &[Line<'_>], given: &[Column]) -> Result<Columns, String> {
+        let dialect = Dialect::detect(rows)?;
+        let count =
+            dialect.fields(rows[0].text).map_or(2, |fields| fields.len().clamp(2, DEFAULT_ORDER.len()));
+        let order = if given.is_empty() { &DEFAULT_ORDER[..count] } else { given };
+        Columns { dialect, order: order.to_vec(), width: order.len(), is_hashed: false }.checked()
+    }
+
+    fn checked(self) -> Result<Columns, String> {
+        let count = |column| self.order.iter().filter(|other| **other == column).count();
+        if count(Column::Username) != 1 || count(Column::Password) != 1 || count(Column::Device) > 1 {
+            return Err(
+                "--columns must name username and password once each, and device at most once".to_owned()
+            );
         }
-        let separator = separator(lines)?;
-        let count = fields(first, separator).map_or(2, |fields| fields.len().clamp(2, WITHOUT_NAMES.len()));
-        Ok(Columns { separator, order: WITHOUT_NAMES[..count].to_vec(), is_named: false })
+        if self.dialect.separator == ':' && self.order != DEFAULT_ORDER[..2] {
+            return Err("with a `:` between them, the columns are username and password: use `,` for others"
+                .to_owned());
+        }
+        Ok(self)
     }
 
-    /// Is the first line a header?
-    pub(super) fn is_named(&self) -> bool {
-        self.is_named
+    fn has_ignored(&self) -> bool {
+        self.order.contains(&Column::Ignore)
     }
 
-    /// The fields of a line.
-    ///
-    /// # Errors
-    /// What is wrong with it.
-    pub(super) fn read<'a>(&self, line: &'a str) -> Result<Fields<'a>, String> {
-        let mut fields = fields(line, self.separator)?;
-        if fields.iter().skip(self.order.len()).any(|field| !field.is_empty()) {
+    /// Whether the row continues on the next line. Only an ignored column, such as a note, can hold a line break.
+    pub(super) fn continues(&self, row: &str) -> bool {
+        self.has_ignored() && self.dialect.fields(row) == Err(UNCLOSED)
+    }
+
+    /// The values of a row.
+    pub(super) fn read<'a>(&self, row: &'a str) -> Result<Fields<'a>, String> {
+        let mut fields = self.dialect.fields(row)?;
+        // An unquoted separator in a password would move the rest of it into an ignored column.
+        let is_shifted = self.has_ignored() && fields.len() > self.width;
+        if is_shifted || fields.iter().skip(self.order.len()).any(|field| !field.is_empty()) {
             return Err(format!(
-                "there are more columns than in the first line: put a password that has a {} between quotation marks. \
-                 If the third column is the device, write `username,password,device` into the first line",
-                name(self.separator)
+                "there are more columns than expected: put a password that has a {} between quotation marks, or \
+                 {NAME_THEM}",
+                self.dialect.name()
             ));
         }
         let mut field = |column| {
@@ -107,111 +102,41 @@ impl Columns {
             (Some(username), Some(password)) => {
                 Ok(Fields { username, password, device: field(Column::Device) })
             }
-            _ => Err(format!("there is no {} between username and password", name(self.separator))),
+            _ => Err(format!("there is no {} between username and password", self.dialect.name())),
         }
     }
 }
 
-/// The columns that a line names; `None` where it is no header.
-fn header(line: &str, separator: char) -> Result<Option<Vec<Column>>, String> {
-    // Read with quotation marks for `:` too: names have none in them.
-    let names = quotable_fields(line, separator).unwrap_or_default();
-    let mut names: Vec<String> = names.iter().map(|name| name.trim().to_lowercase()).collect();
-    while names.pop_if(|name| name.is_empty()).is_some() {}
-    let columns: Vec<Option<Column>> = names.iter().map(|name| Column::named(name)).collect();
-    let has_password = names.iter().any(|name| name.starts_with("pass") || name.starts_with("pwd"));
-    if !columns.contains(&Some(Column::Username)) || !has_password {
-        return Ok(None);
+/// The columns that these titles name.
+fn titled(titles: &[Title]) -> Result<Vec<Column>, String> {
+    let password = only(titles, &[Title::Password, Title::Hash, Title::Secret], "password")?;
+    let device = only(titles, &[Title::Device], "device")?;
+    let username =
+        only(titles, &[Title::Username, Title::Name, Title::Device, Title::Identifier], "username")?;
+    let (username, password) = match (username, password, titles.len()) {
+        (Some(username), Some(password), _) => (username, password),
+        (Some(username), None, 2) => (username, 1 - username),
+        (None, Some(password), 2) => (1 - password, password),
+        (None, None, 2) => (0, 1),
+        _ => return Err(format!("the titles do not show where username and password are: {NAME_THEM}")),
+    };
+    // In `device,name,password` the name may be a description.
+    if titles[username] == Title::Name && device.is_some_and(|device| device < username) {
+        return Err(format!("more than one column could be the username: {NAME_THEM}"));
     }
-    let order: Vec<Column> = columns.iter().copied().flatten().collect();
-    let is_once = |column: &Column| order.iter().filter(|other| *other == column).count() == 1;
-    if order.len() < columns.len() || !order.iter().all(is_once) || !order.contains(&Column::Password) {
-        return Err("this looks like the names of the columns. They can be username, password and device, each once: \
-                    remove others. If it is a username with its password, write `username:password` (with the \
-                    separator of the file) into a line above"
-            .to_owned());
+    let mut order = vec![Column::Ignore; titles.len()];
+    if let Some(device) = device {
+        order[device] = Column::Device;
     }
-    if separator == ':' && order != [Column::Username, Column::Password] {
-        return Err(
-            "with a `:` between them, the columns are username and password: use `,` for others".to_owned()
-        );
-    }
-    Ok(Some(order))
+    (order[username], order[password]) = (Column::Username, Column::Password);
+    Ok(order)
 }
 
-/// The separator that stands in every line.
-fn separator(lines: &[Line<'_>]) -> Result<char, String> {
-    let count = |separator| lines.iter().filter(|line| is_separated(line.text, separator)).count();
-    let counts = SEPARATORS.map(|separator| (separator, count(separator)));
-    // Where none stands in every line, the lines without the most frequent one are wrong.
-    let most = counts.iter().map(|(_, count)| *count).max().unwrap_or_default().max(1);
-    let found: Vec<char> =
-        counts.into_iter().filter(|(_, count)| *count == most).map(|(found, _)| found).collect();
-    match found[..] {
-        [] => Err("there is nothing between username and password: write `username:password`".to_owned()),
-        [separator] => Ok(separator),
-        [first, ..] => {
-            let found: Vec<String> = found.into_iter().map(name).collect();
-            Err(format!(
-                "{} could each stand between username and password: say which by a line above, such as \
-                 `username{first}password`",
-                found.join(" and ")
-            ))
-        }
+/// The column with the first of the `preferred` titles that occurs.
+fn only(titles: &[Title], preferred: &[Title], what: &str) -> Result<Option<usize>, String> {
+    let Some(title) = preferred.iter().find(|title| titles.contains(title)) else { return Ok(None) };
+    if titles.iter().filter(|other| *other == title).count() > 1 {
+        return Err(format!("more than one column could be the {what}: {NAME_THEM}"));
     }
-}
-
-fn is_separated(line: &str, separator: char) -> bool {
-    // A line that begins with a quotation mark comes from a spreadsheet, which does not write `:`.
-    let is_possible = line.contains(separator) && !(separator == ':' && line.starts_with('"'));
-    is_possible && fields(line, separator).map_or(true, |fields| fields.len() > 1)
-}
-
-fn name(separator: char) -> String {
-    if separator == '\t' { "tab".to_owned() } else { format!("`{separator}`") }
-}
-
-fn fields(line: &str, separator: char) -> Result<Vec<Cow<'_, str>>, &'static str> {
-    if separator != ':' {
-        return quotable_fields(line, separator);
-    }
-    Ok(line.splitn(2, separator).map(Cow::Borrowed).collect())
-}
-
-/// Fields of which each may stand between quotation marks (RFC 4180).
-fn quotable_fields(line: &str, separator: char) -> Result<Vec<Cow<'_, str>>, &'static str> {
-    let mut fields = Vec::new();
-    let mut rest = Some(line);
-    while let Some(text) = rest {
-        let (field, after) = match text.strip_prefix('"') {
-            Some(quoted) => unquote(quoted, separator)?,
-            None => match text.split_once(separator) {
-                Some((field, after)) => (Cow::Borrowed(field), Some(after)),
-                None => (Cow::Borrowed(text), None),
-            },
-        };
-        fields.push(field);
-        rest = after;
-    }
-    Ok(fields)
-}
-
-/// A field up to its closing quotation mark, and what comes after the separator behind that.
-fn unquote(text: &str, separator: char) -> Result<(Cow<'_, str>, Option<&str>), &'static str> {
-    const WRONG: &str = "a column begins with a quotation mark and does not end with one: put it between quotation marks, \
-                         and write each that belongs to it twice";
-    let mut field = String::new();
-    let mut rest = text;
-    loop {
-        let (part, after) = rest.split_once('"').ok_or(WRONG)?;
-        field.push_str(part);
-        if let Some(more) = after.strip_prefix('"') {
-            field.push('"');
-            rest = more;
-        } else if after.is_empty() {
-            return Ok((field.into(), None));
-        } else {
-            return after.strip_prefix(separator).map(|after| (field.into(), Some(after))).ok_or(WRONG);
-        }
-    }
+    Ok(titles.iter().position(|other| other == title))
 }

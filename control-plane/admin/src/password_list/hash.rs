@@ -3,7 +3,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use revoq_credentials::{MosquittoAlgorithm, MosquittoHash};
 
-const UNKNOWN: &str = "the password is hashed in a way that is not known here: give the password itself, or a hash that \
+pub(super) const UNKNOWN: &str = "the password is hashed in a way that is not known here: give the password itself, or a hash that \
                        `mosquitto_passwd -H sha512-pbkdf2` makes";
 const DAMAGED: &str = "the hash is not complete: copy the line from mosquitto's password file again. If this is the \
                        password itself, use `revoqctl password set`";

@@ -1,25 +1,44 @@
 //! Lists of usernames with their passwords, as people type them, spreadsheets save them and mosquitto keeps them.
 //!
-//! A line is a username. [`columns`] says what stands where in it, [`hash`] tells a hash of mosquitto from a password. Wrong
-//! lines are reported by their numbers, never by what they say: any part of a line may turn out to be a password.
+//! Each row is a login. [`header`] finds the column titles, [`columns`] assigns the fields, and [`hash`] tells a mosquitto
+//! hash from a password. Messages give line and column numbers but no content: any field may turn out to be a password.
 mod columns;
+mod fields;
 mod hash;
+mod header;
 mod problems;
 #[cfg(test)]
 mod tests;
+mod titles;
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt;
 
 use revoq_credentials::{DeviceName, MosquittoHash, Username};
 use revoq_proto::scram;
 
-use columns::{Columns, Line};
+pub use columns::Column;
+use columns::Columns;
+use fields::Line;
 pub use problems::Problems;
 
 /// Lines of a list, at most.
 pub const LINES_MAX: usize = 1_000_000;
+/// Lines that one row may span.
+const ROW_LINES_MAX: usize = 100;
 const NO_USERNAMES: &str = "the file has no usernames";
+
+/// What the command line says about a list.
+#[derive(Debug, Default)]
+pub struct Options<'a> {
+    /// If a row names no device, the device is named like the username, with this prefix.
+    pub device_prefix: Option<&'a DeviceName>,
+    /// Whether the list has a header row; `None` to detect it.
+    pub has_header: Option<bool>,
+    /// The columns in order; empty to take them from the header.
+    pub columns: &'a [Column],
+}
 
 /// All usernames of a list.
 #[derive(Debug)]
@@ -28,6 +47,10 @@ pub struct PasswordList {
     pub entries: Vec<Entry>,
     /// The number of the line that names the columns.
     pub header: Option<usize>,
+    /// The content of each column.
+    pub columns: Vec<Column>,
+    /// The numbers of the lines that were skipped: those above the header, and repetitions of it.
+    pub skipped: Vec<usize>,
 }
 
 /// A username.
@@ -62,28 +85,41 @@ impl fmt::Debug for Secret {
 }
 
 impl PasswordList {
-    /// Reads a list whose lines end in `\n`. A username whose line names no device belongs to the one that is called like it,
-    /// with `device_prefix` before that.
+    /// Reads a list whose lines end in `\n`.
     ///
     /// # Errors
     /// All lines that are wrong.
-    pub fn parse(text: &str, device_prefix: Option<&DeviceName>) -> Result<PasswordList, Problems> {
+    pub fn parse(text: &str, options: &Options<'_>) -> Result<PasswordList, Problems> {
         if text.lines().nth(LINES_MAX).is_some() {
             let problem = format!("a list has at most {LINES_MAX} lines: split the file");
             return Err(Problems::one(LINES_MAX + 1, problem));
         }
-        let mut lines: Vec<Line<'_>> = columns::lines(text).collect();
-        let Some(first) = lines.first() else {
-            return Err(Problems::one(1, NO_USERNAMES));
+        let (comments, mut rows): (Vec<_>, Vec<_>) =
+            fields::lines(text).partition(|line| line.text.starts_with('#'));
+        let first = rows.first().ok_or_else(|| Problems::one(1, NO_USERNAMES))?.number;
+        let comment = comments.into_iter().take_while(|comment| comment.number < first).last();
+        let header = header::find(&rows, comment, options.has_header)?;
+        let (line, columns) = match &header {
+            Some(header) => (header.line.number, Columns::with_header(&header.row, options.columns)),
+            None => (first, Columns::without_header(&rows, options.columns)),
         };
-        let columns = Columns::of(&lines).map_err(|problem| Problems::one(first.number, problem))?;
-        let header = columns.is_named().then(|| lines.remove(0).number);
-        if lines.is_empty() {
+        let columns = columns.map_err(|problem| Problems::one(line, problem))?;
+        let skipped = header.as_ref().map(|header| remove_header(&mut rows, header.line)).unwrap_or_default();
+        if rows.is_empty() {
             return Err(Problems::one(1, NO_USERNAMES));
         }
-        let entries = entries(&lines, &columns, device_prefix)?;
-        Ok(PasswordList { entries, header })
+        let entries = entries(&rows, &columns, options.device_prefix)?;
+        Ok(PasswordList { entries, header: header.map(|_| line), columns: columns.order, skipped })
     }
+}
+
+/// Removes the header, the rows above it, and its repetitions in concatenated files. Returns the other lines' numbers.
+fn remove_header(rows: &mut Vec<Line<'_>>, header: Line<'_>) -> Vec<usize> {
+    let is_removed = |row: &mut Line<'_>| {
+        row.number < header.number
+            || row.text.trim_start_matches('\u{feff}').eq_ignore_ascii_case(header.text)
+    };
+    rows.extract_if(.., is_removed).map(|row| row.number).filter(|number| *number != header.number).collect()
 }
 
 fn entries(
@@ -94,8 +130,16 @@ fn entries(
     let mut problems = Problems::default();
     let mut entries = Vec::with_capacity(lines.len());
     let mut seen = HashMap::with_capacity(lines.len());
-    for line in lines {
-        match entry(line, columns, device_prefix) {
+    let mut lines = lines.iter();
+    while let Some(line) = lines.next() {
+        let mut row = Cow::Borrowed(line.text);
+        let mut following = lines.by_ref().take(ROW_LINES_MAX);
+        while columns.continues(&row)
+            && let Some(next) = following.next()
+        {
+            row.to_mut().extend(["\n", next.text]);
+        }
+        match entry(Line { number: line.number, text: &row }, columns, device_prefix) {
             Ok(entry) => match seen.insert(entry.username.clone(), line.number) {
                 None => entries.push(entry),
                 Some(before) => problems.add(line.number, format!("has the username of line {before} again")),
@@ -106,7 +150,7 @@ fn entries(
     problems.none_or(entries)
 }
 
-fn entry(line: &Line<'_>, columns: &Columns, device_prefix: Option<&DeviceName>) -> Result<Entry, String> {
+fn entry(line: Line<'_>, columns: &Columns, device_prefix: Option<&DeviceName>) -> Result<Entry, String> {
     let fields = columns.read(line.text)?;
     let username: Username = fields.username.trim().parse().map_err(wrong("username"))?;
     let device = match fields.device.as_deref().map(str::trim) {
@@ -115,6 +159,7 @@ fn entry(line: &Line<'_>, columns: &Columns, device_prefix: Option<&DeviceName>)
     };
     let secret = match hash::parse(&fields.password)? {
         Some(hash) => Secret::Hash(hash),
+        None if columns.is_hashed => return Err(hash::UNKNOWN.to_owned()),
         None => {
             scram::prepare(&fields.password).map_err(|rule| format!("the password is not valid: {rule}"))?;
             Secret::Password(fields.password.into_owned())

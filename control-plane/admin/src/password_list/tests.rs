@@ -7,7 +7,11 @@ use super::*;
 
 /// The entries as `username password device`; hashes as `(hash)`.
 fn read(text: &str) -> Result<Vec<String>, String> {
-    let list = PasswordList::parse(text, None).map_err(|problems| problems.to_string())?;
+    read_with(text, &Options::default())
+}
+
+fn read_with(text: &str, options: &Options<'_>) -> Result<Vec<String>, String> {
+    let list = PasswordList::parse(text, options).map_err(|problems| problems.to_string())?;
     let shown = |entry: &Entry| {
         let password = match &entry.secret {
             Secret::Password(password) => password,
@@ -53,7 +57,7 @@ fn what_is_wrong_is_named_by_its_line_and_not_repeated() {
         ("a:1\nSECRET\nc:3", "line 2: there is no `:` between"),
         ("a\t1\nb\t2\nSECRET", "line 3: there is no tab between"),
         ("a:SEC,RET", "line 1: `,` and `:` could each stand between"),
-        ("a,1\nb,SEC,RET", "line 2: there are more columns than in the first line"),
+        ("a,1\nb,SEC,RET", "line 2: there are more columns than expected"),
         ("a,1\nb,\"SECRET", "line 2: a column begins with a quotation mark"),
         ("a,1\nb,\"SEC\"RET", "line 2: a column begins with a quotation mark"),
         ("a:1\nb:", "line 2: the password is not valid: give 1 to 256"),
@@ -63,14 +67,87 @@ fn what_is_wrong_is_named_by_its_line_and_not_repeated() {
         ("SECRET:1\nb:2\n\nSECRET:3", "line 4: has the username of line 1 again"),
         ("a:1\nb:$7$SECRET", "line 2: the hash is not complete"),
         ("a:1\nb:$2b$12$SECRET", "line 2: the password is hashed in a way that is not known"),
-        ("user_id,password_hash,salt\na,SECRET,SECRET", "line 1: this looks like the names of the columns"),
-        ("username,user,password\n", "line 1: this looks like the names"),
+        ("user_id,password_hash,salt\na,SECRET,SECRET", "line 2: the password is hashed in a way"),
+        ("username,user,password\n", "line 1: more than one column could be the username"),
+        ("device,name,password\n", "line 1: more than one column could be the username"),
+        ("username,password,salt\na,SECRET,SECRET", "line 2: the password is hashed in a way"),
+        ("username,password,note\na,SECRET,SECRET,", "line 2: there are more columns than expected"),
+        ("a,SECRET,pump,note", "line 1: there are more columns than expected"),
+        ("Exported,today\nusername,password\na,SECRET", "line 2: this looks like the column titles"),
         ("username:password:device\na:1:pump", "line 1: with a `:` between them"),
         ("username,password\n", "line 1: the file has no usernames"),
     ] {
         let problems = read(text).expect_err(text);
         assert!(problems.starts_with(expected) && !problems.contains("SECRET"), "{text:?}: {problems}");
     }
+}
+
+#[test]
+fn column_titles_never_become_a_login() {
+    for header in [
+        "device,password",
+        "Name;Password",
+        "name:password",
+        "Device ID\tMQTT Password",
+        "\"Login\",\"Password (plain text)\"",
+        "clientId,clientSecret",
+        "serial_number,pwd",
+        "Sensor Name,PW",
+        "Benutzername;Kennwort",
+        "Nom d'utilisateur;Mot de passe",
+        "USERNAME ,PASSWORD ",
+        "Report,\n,\nusername,password",
+    ] {
+        let separator = header.chars().find(|c| fields::SEPARATORS.contains(c)).expect("a separator");
+        assert_eq!(read(&format!("{header}\na{separator}1\n")).expect(header), ["a 1 a"], "{header}");
+    }
+}
+
+#[test]
+fn other_columns_are_ignored() {
+    for (text, expected) in [
+        ("Name;Password;Location;Serial\na;1;hall;7", &["a 1 a"][..]),
+        ("id,name,username,password,device\n7,Main pump,a,1,pump", &["a 1 pump"]),
+        ("name,password,device\na,1,pump", &["a 1 pump"]),
+        (",username,password\n0,a,1", &["a 1 a"]),
+        ("#,username,password\n1,a,x\n2,b,y", &["a x a", "b y b"]),
+        ("# device, username, password\npump,a,1", &["a 1 pump"]),
+        ("device,password,note\na,1,\"two\n\nlines\"\nb,2,", &["a 1 a", "b 2 b"]),
+        ("username, password, note\na, 1, x\nb, \" 2,\", y", &["a 1 a", "b  2, b"]),
+        ("device,password\na,1\ndevice,password\nb,2", &["a 1 a", "b 2 b"]),
+    ] {
+        assert_eq!(read(text).expect(text), expected, "{text:?}");
+    }
+}
+
+#[test]
+fn a_flag_is_needed_only_for_an_ambiguous_first_row() {
+    let with = |has_header| Options { has_header: Some(has_header), ..Options::default() };
+    for first in ["admin,password", "Standort,Passwort", "Login,Geheimwort", "gateway,secret"] {
+        let text = format!("{first}\na,1\n");
+        assert!(read(&text).expect_err(first).ends_with("give --header or --no-header"), "{first}");
+        assert_eq!(read_with(&text, &with(true)).expect(first), ["a 1 a"]);
+        assert_eq!(read_with(&text, &with(false)).expect(first).len(), 2);
+    }
+    for login in
+        ["pump-1,password", "alice,secret", "user,hunter2", "user,pass!", "user:pencil", "k-4,secret,device"]
+    {
+        assert_eq!(read(login).expect(login).len(), 1, "{login}");
+    }
+    assert_eq!(read("a:1\nuser:pass").expect("mosquitto's format").len(), 2);
+}
+
+#[test]
+fn columns_can_be_given() {
+    use Column::{Device, Ignore, Password, Username};
+    let with = |columns| Options { columns, ..Options::default() };
+    assert_eq!(
+        read_with("7,1,a,pump", &with(&[Ignore, Password, Username, Device])).expect("a list"),
+        ["a 1 pump"]
+    );
+    let text = "device,name,password\npump,a,1";
+    assert_eq!(read_with(text, &with(&[Device, Username, Password])).expect("a list"), ["a 1 pump"]);
+    assert!(read_with(text, &with(&[Username, Device])).expect_err("no password").contains("--columns must"));
 }
 
 #[test]
@@ -82,14 +159,18 @@ fn all_wrong_lines_are_counted_and_twenty_are_shown() {
     assert!(problems.starts_with("line 5: ") && problems.ends_with("\nand 6 more"), "{problems}");
 }
 
+fn with_prefix(prefix: &DeviceName) -> Options<'_> {
+    Options { device_prefix: Some(prefix), ..Options::default() }
+}
+
 #[test]
 fn the_device_may_have_a_prefix() {
     let prefix = "site-".parse().expect("a name");
-    let list = PasswordList::parse("_4,x,\n5,x,pump", Some(&prefix)).expect("a list");
+    let list = PasswordList::parse("_4,x,\n5,x,pump", &with_prefix(&prefix)).expect("a list");
     let devices: Vec<&str> = list.entries.iter().map(|entry| entry.device.as_str()).collect();
     assert_eq!(devices, ["site-_4", "pump"]);
     let long = "x".repeat(127).parse().expect("a name");
-    let problems = PasswordList::parse("a:1\nbc:2", Some(&long)).expect_err("too long").to_string();
+    let problems = PasswordList::parse("a:1\nbc:2", &with_prefix(&long)).expect_err("too long").to_string();
     assert!(problems.starts_with("line 2: the username makes no name of a device"), "{problems}");
 }
 
@@ -120,14 +201,14 @@ proptest! {
     /// What is read from any text is read again from the list that a spreadsheet makes of it.
     #[test]
     fn any_text_is_a_list_or_refused(text in text()) {
-        let Ok(list) = PasswordList::parse(&text, None) else { return Ok(()) };
+        let Ok(list) = PasswordList::parse(&text, &Options::default()) else { return Ok(()) };
         let mut again = "username,password,device\n".to_owned();
         for entry in &list.entries {
             let Secret::Password(password) = &entry.secret else { continue };
             let fields = [entry.username.as_str(), password, entry.device.as_str()].map(quoted);
             again.push_str(&(fields.join(",") + "\n"));
         }
-        let again = PasswordList::parse(&again, None).expect("it is well-formed");
+        let again = PasswordList::parse(&again, &Options::default()).expect("it is well-formed");
         let parts = |list: PasswordList| {
             let parts = |entry: Entry| (entry.username, entry.device, entry.secret);
             list.entries.into_iter().map(parts).collect::<Vec<_>>()

@@ -111,3 +111,16 @@ async fn an_import_that_fails_can_be_repeated() {
     let verifiers = lab.servers[0].passwords().into_values().map(|set| set.verifier);
     assert!(verifiers.flatten().all(|verifier: v1::Verifier| verifier.mosquitto.is_some()));
 }
+
+#[tokio::test]
+async fn a_spreadsheet_is_imported_without_its_titles_and_other_columns() {
+    let lab = Lab::start([Script::default()]).await;
+    let done = lab.import("Fleet;;\r\nName;Password;Location\r\na;SECRET;hall\r\n", "").await;
+    assert!(done.code == 0 && done.notes.contains("--columns username,password,ignore"), "{done:?}");
+    assert!(done.notes.contains("Skipped 1 line above"), "{done:?}");
+    let ambiguous = lab.import("admin,password\nb,SECRET\n", "").await;
+    assert!(ambiguous.code == 2 && ambiguous.notes.contains("--no-header"), "{ambiguous:?}");
+    lab.import("admin,password\nb,SECRET\n", "--header").await;
+    lab.import("x,root,password\n", "--no-header --columns ignore,username,password").await;
+    assert_eq!(lab.devices(), pairs(&[("a", "a"), ("b", "b"), ("root", "root")]));
+}

@@ -1,0 +1,129 @@
+//! Splits the lines of a list into fields.
+use std::borrow::Cow;
+
+/// Separators that are tried. After `:` the rest of the line is the password, without quoting, as in mosquitto's file.
+pub(super) const SEPARATORS: [char; 4] = ['\t', ';', ',', ':'];
+
+/// The error for a quoted field that does not end on its line.
+pub(super) const UNCLOSED: &str = "a column begins with a quotation mark and does not end with one: put it between \
+                                   quotation marks, and write each that belongs to it twice";
+const TEXT_AFTER_QUOTE: &str = "a column begins with a quotation mark and has text after the closing one: put it between \
+                                quotation marks, and write each that belongs to it twice";
+
+/// A line with its number.
+#[derive(Clone, Copy)]
+pub(super) struct Line<'a> {
+    /// From 1.
+    pub(super) number: usize,
+    pub(super) text: &'a str,
+}
+
+/// All lines that are not empty, including comments.
+pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
+    let lines = text.lines().enumerate().map(|(index, text)| Line { number: index + 1, text });
+    lines.filter(|line| !is_empty(line.text))
+}
+
+/// Spreadsheets write the separators of an empty row, and `sep=;` for their own use.
+fn is_empty(line: &str) -> bool {
+    let line = line.strip_prefix("sep=").unwrap_or(line);
+    line.chars().all(|c| c.is_whitespace() || c == ',' || c == ';')
+}
+
+/// How the fields of a line are delimited.
+#[derive(Clone, Copy)]
+pub(super) struct Dialect {
+    pub(super) separator: char,
+    /// Spaces after a separator are not part of the field.
+    pub(super) is_padded: bool,
+}
+
+impl Dialect {
+    pub(super) fn new(separator: char) -> Dialect {
+        Dialect { separator, is_padded: false }
+    }
+
+    /// The dialect whose separator occurs in every line. If several do, none is guessed.
+    pub(super) fn detect(lines: &[Line<'_>]) -> Result<Dialect, String> {
+        let count =
+            |separator| lines.iter().filter(|line| Dialect::new(separator).separates(line.text)).count();
+        let counts = SEPARATORS.map(|separator| (Dialect::new(separator), count(separator)));
+        // If none occurs in every line, the lines without the most frequent one are wrong.
+        let most = counts.iter().map(|(_, count)| *count).max().unwrap_or_default().max(1);
+        let found: Vec<Dialect> =
+            counts.into_iter().filter(|(_, count)| *count == most).map(|(found, _)| found).collect();
+        match found[..] {
+            [] => Err("there is nothing between username and password: write `username:password`".to_owned()),
+            [dialect] => Ok(dialect),
+            [first, ..] => {
+                let found: Vec<String> = found.into_iter().map(Dialect::name).collect();
+                Err(format!(
+                    "{} could each stand between username and password: say which by a line above, such as \
+                     `username{}password`",
+                    found.join(" and "),
+                    first.separator
+                ))
+            }
+        }
+    }
+
+    fn separates(self, line: &str) -> bool {
+        // A line that begins with a quotation mark comes from a spreadsheet, which does not write `:`.
+        let is_possible = line.contains(self.separator) && !(self.separator == ':' && line.starts_with('"'));
+        is_possible && self.fields(line).map_or(true, |fields| fields.len() > 1)
+    }
+
+    /// The separator, for a message.
+    pub(super) fn name(self) -> String {
+        if self.separator == '\t' { "tab".to_owned() } else { format!("`{}`", self.separator) }
+    }
+
+    /// The fields of a data row.
+    pub(super) fn fields(self, line: &str) -> Result<Vec<Cow<'_, str>>, &'static str> {
+        if self.separator != ':' {
+            return self.quotable_fields(line);
+        }
+        Ok(line.splitn(2, self.separator).map(|field| Cow::Borrowed(self.unpadded(field))).collect())
+    }
+
+    /// Fields that may be quoted as in RFC 4180.
+    pub(super) fn quotable_fields(self, line: &str) -> Result<Vec<Cow<'_, str>>, &'static str> {
+        let mut fields = Vec::new();
+        let mut rest = Some(line);
+        while let Some(text) = rest.map(|text| self.unpadded(text)) {
+            let (field, after) = match text.strip_prefix('"') {
+                Some(quoted) => unquote(quoted, self.separator)?,
+                None => match text.split_once(self.separator) {
+                    Some((field, after)) => (Cow::Borrowed(field), Some(after)),
+                    None => (Cow::Borrowed(text), None),
+                },
+            };
+            fields.push(field);
+            rest = after;
+        }
+        Ok(fields)
+    }
+
+    fn unpadded(self, text: &str) -> &str {
+        if self.is_padded { text.trim_start_matches(' ') } else { text }
+    }
+}
+
+/// A field up to its closing quotation mark, and the text after the following separator.
+fn unquote(text: &str, separator: char) -> Result<(Cow<'_, str>, Option<&str>), &'static str> {
+    let mut field = String::new();
+    let mut rest = text;
+    loop {
+        let (part, after) = rest.split_once('"').ok_or(UNCLOSED)?;
+        field.push_str(part);
+        if let Some(more) = after.strip_prefix('"') {
+            field.push('"');
+            rest = more;
+        } else if after.is_empty() {
+            return Ok((field.into(), None));
+        } else {
+            let after = after.strip_prefix(separator).ok_or(TEXT_AFTER_QUOTE)?;
+            return Ok((field.into(), Some(after)));
+        }
+    }
+}

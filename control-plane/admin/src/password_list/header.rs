@@ -1,0 +1,76 @@
+//! Finds the header row of a list.
+use revoq_credentials::Username;
+
+use super::Problems;
+use super::fields::{Dialect, Line, SEPARATORS};
+use super::titles::{Reading, Row};
+
+/// Rows that are searched for a header. Exports put a title and a few details above it.
+const SEARCHED_ROWS: usize = 20;
+
+const AMBIGUOUS: &str = "this could be the column titles or a login: give --header or --no-header";
+const ROWS_ABOVE: &str = "this looks like the column titles, but a line above it could be a login: give --header to skip \
+                          the lines above it, or --no-header if every line is a login";
+
+/// A header row.
+pub(super) struct Header<'a> {
+    pub(super) line: Line<'a>,
+    pub(super) row: Row,
+}
+
+/// The header of a list. `rows` is not empty; `comment` is the comment directly above the first row. `has_header` is
+/// what the command line says.
+pub(super) fn find<'a>(
+    rows: &[Line<'a>],
+    comment: Option<Line<'a>>,
+    has_header: Option<bool>,
+) -> Result<Option<Header<'a>>, Problems> {
+    if has_header == Some(false) {
+        return Ok(None);
+    }
+    let first = rows[0];
+    // A file in mosquitto's format has no title, and `user:pass` further down is a login.
+    let mut headers = rows.iter().take(SEARCHED_ROWS).filter_map(|line| recognise(*line));
+    if let Some(header) = headers.find(|header| header.line.number == first.number || is_table(header)) {
+        let mut above = rows.iter().take_while(|line| line.number < header.line.number);
+        if has_header.is_none() && above.any(|line| could_be_login(line.text)) {
+            return Err(Problems::one(header.line.number, ROWS_ABOVE));
+        }
+        return Ok(Some(header));
+    }
+    if let Some(header) = comment.and_then(|comment| commented(comment, first)) {
+        return Ok(Some(header));
+    }
+    let dialect = Dialect::detect(rows).map_err(|problem| Problems::one(first.number, problem))?;
+    let row = Row::new(first.text, dialect.separator);
+    match (has_header, row.reading) {
+        (Some(true), _) => Ok(Some(Header { line: first, row })),
+        (_, Reading::Login) => Ok(None),
+        _ => Err(Problems::one(first.number, AMBIGUOUS)),
+    }
+}
+
+fn recognise(line: Line<'_>) -> Option<Header<'_>> {
+    let mut rows = SEPARATORS.into_iter().map(|separator| Row::new(line.text, separator));
+    rows.find(|row| row.reading == Reading::Header).map(|row| Header { line, row })
+}
+
+fn is_table(header: &Header<'_>) -> bool {
+    header.row.dialect.separator != ':'
+}
+
+/// A header that begins with `#`, as in `#,username,password` and `# device,username,password`.
+fn commented<'a>(comment: Line<'a>, first: Line<'_>) -> Option<Header<'a>> {
+    let mut header = recognise(comment).filter(is_table)?;
+    // The spacing of a comment says nothing about the rows.
+    header.row.dialect.is_padded = false;
+    let width = header.row.dialect.fields(first.text).ok()?.len();
+    (width == header.row.titles.len()).then_some(header)
+}
+
+fn could_be_login(line: &str) -> bool {
+    SEPARATORS.into_iter().any(|separator| match Dialect::new(separator).fields(line).as_deref() {
+        Ok([username, password, ..]) => username.trim().parse::<Username>().is_ok() && !password.is_empty(),
+        _ => false,
+    })
+}

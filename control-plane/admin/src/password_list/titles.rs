@@ -1,0 +1,167 @@
+//! Recognises column titles, and tells a header row from a login.
+//!
+//! A header that is taken for a login creates a credential that anyone can guess, so an unclear row is never imported.
+use std::borrow::Cow;
+
+use super::fields::Dialect;
+
+/// Titles in lower case and without separators, by meaning.
+const VOCABULARY: [(Title, &str); 8] = [
+    (
+        Title::Username,
+        "username user userid login loginname loginid userlogin usr uname benutzer benutzername nutzer nutzername \
+         anmeldename utilisateur nomdutilisateur identifiant usuario usuário nombredeusuario utente nomeutente \
+         gebruiker gebruikersnaam användarnamn логин пользователь 用户名 ユーザー名",
+    ),
+    (Title::Name, "name account accountname identity client clientid clientname nom nombre nome naam"),
+    (
+        Title::Device,
+        "device devicename deviceid thing thingname gerät geraet gerätename appareil dispositivo apparaat устройство 设备",
+    ),
+    (
+        Title::Identifier,
+        "id uid uuid serial serialnumber serialno seriennummer sn mac macaddress imei deveui host hostname email \
+         sensor gateway machine asset node",
+    ),
+    (
+        Title::Password,
+        "password passwd pass pwd pw passphrase passwort kennwort motdepasse contraseña contrasena senha wachtwoord \
+         lösenord hasło heslo пароль 密码 パスワード",
+    ),
+    (Title::Secret, "secret key token credential credentials pin passcode psk clave"),
+    (Title::Hash, "hash passwordhash passhash pwhash pwdhash hashedpassword encryptedpassword"),
+    (Title::Salt, "salt"),
+];
+
+/// Words that do not change what a title means.
+const QUALIFIERS: [&str; 9] =
+    ["mqtt", "broker", "auth", "new", "initial", "plain", "plaintext", "cleartext", "text"];
+/// Words that may come before a password's title, as in `device password`.
+const OWNERS: [&str; 6] = ["device", "user", "client", "login", "access", "api"];
+
+/// The meaning of a field, if it is a column title.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Title {
+    Username,
+    /// The username, unless another column has that title.
+    Name,
+    Device,
+    /// The username if no other column can be.
+    Identifier,
+    Password,
+    /// A title for a password that is also a plausible password.
+    Secret,
+    Hash,
+    Salt,
+    Unknown,
+}
+
+impl Title {
+    fn of(field: &str) -> Title {
+        // A remark may follow, as in `Password (plain text)`.
+        let words = words(field.split(['(', '[']).next().unwrap_or_default());
+        let words: Vec<&str> =
+            words.iter().map(String::as_str).filter(|word| !QUALIFIERS.contains(word)).collect();
+        match (Title::known(&words), &words[..]) {
+            (Title::Unknown, [owner, rest @ ..])
+                if OWNERS.contains(owner) && Title::known(rest).is_password() =>
+            {
+                Title::known(rest)
+            }
+            (Title::Unknown, [_, .., "name" | "id"]) => Title::Identifier,
+            (title, _) => title,
+        }
+    }
+
+    fn known(words: &[&str]) -> Title {
+        let text = words.concat();
+        let found = VOCABULARY.iter().find(|(_, titles)| titles.split(' ').any(|title| title == text));
+        found.map_or(Title::Unknown, |(title, _)| *title)
+    }
+
+    pub(super) fn is_password(self) -> bool {
+        matches!(self, Title::Password | Title::Secret | Title::Hash)
+    }
+
+    pub(super) fn is_identity(self) -> bool {
+        matches!(self, Title::Username | Title::Name | Title::Device | Title::Identifier)
+    }
+}
+
+/// The words of `User name`, `user_name` or `userName`, in lower case.
+fn words(field: &str) -> Vec<String> {
+    let mut spaced = String::new();
+    let mut follows_lowercase = false;
+    for character in field.chars() {
+        if follows_lowercase && character.is_uppercase() {
+            spaced.push(' ');
+        }
+        follows_lowercase = character.is_lowercase();
+        spaced.push(if character.is_alphanumeric() { character } else { ' ' });
+    }
+    spaced.split_whitespace().map(str::to_lowercase).collect()
+}
+
+/// How a row reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reading {
+    Header,
+    Ambiguous,
+    Login,
+}
+
+/// A row, examined as a possible header.
+pub(super) struct Row {
+    pub(super) dialect: Dialect,
+    /// One for each field, without the empty fields at the end.
+    pub(super) titles: Vec<Title>,
+    /// The number of fields, including those.
+    pub(super) width: usize,
+    pub(super) reading: Reading,
+}
+
+impl Row {
+    pub(super) fn new(line: &str, separator: char) -> Row {
+        let padded = Dialect { separator, is_padded: true };
+        let mut fields = padded.quotable_fields(line).unwrap_or_default();
+        let width = fields.len();
+        while fields.pop_if(|field| field.trim().is_empty()).is_some() {}
+        let titles: Vec<Title> = fields.iter().map(|field| Title::of(field)).collect();
+        let is_padded = line.split(separator).skip(1).all(|field| field.is_empty() || field.starts_with(' '));
+        let reading = reading(&fields, &titles, separator);
+        Row { dialect: Dialect { separator, is_padded }, titles, width, reading }
+    }
+}
+
+fn reading(fields: &[Cow<'_, str>], titles: &[Title], separator: char) -> Reading {
+    let ([first, second, ..], [first_field, second_field, ..]) = (titles, fields) else {
+        return Reading::Login;
+    };
+    let has = |title| titles.contains(&title);
+    let has_identity = titles.iter().any(|title| title.is_identity());
+    // As in `alice,password,gateway`.
+    let has_login_order = *first == Title::Unknown && second.is_password() && !has(Title::Username);
+    let is_clear = has(Title::Password)
+        || has(Title::Hash)
+        || (has(Title::Secret) && separator != ':' && *first != Title::Identifier);
+    // As in `user,pass!`.
+    let is_plain = |(field, title): (&Cow<'_, str>, &Title)| title.is_password() && is_words(field);
+    let has_password = fields.iter().zip(titles).any(is_plain);
+    if has_identity && has_password && is_clear && !has_login_order {
+        return Reading::Header;
+    }
+    if !is_words(first_field) || !is_words(second_field) {
+        return Reading::Login;
+    }
+    let has_title = has(Title::Password) || has(Title::Hash) || (has_identity && has_password);
+    // mosquitto's format has no header, so `user:pencil` is a login.
+    let begins_with_title = separator != ':' && first.is_identity() && *first != Title::Identifier;
+    if has_title || begins_with_title { Reading::Ambiguous } else { Reading::Login }
+}
+
+/// Titles have no digits and few symbols; most usernames and passwords have some.
+fn is_words(field: &str) -> bool {
+    let title = field.split(['(', '[']).next().unwrap_or_default();
+    !title.is_empty()
+        && title.chars().all(|c| c.is_alphabetic() || c.is_whitespace() || "_-.'’*:".contains(c))
+}
