@@ -1,7 +1,7 @@
 //! Keeps a mutating request from doing more than its caller asked for.
 //!
 //! Unknown query parameters are ignored, which is harmless unless one was meant to be `dry_run` or `tenant`. This layer
-//! checks every mutating request before its handler runs. A route supports a dry run only if its OpenAPI operation declares
+//! checks every mutating request before its handler runs. A route supports a dry run only if its API description declares
 //! [`DryRun`], so a new route refuses one by default.
 
 use std::borrow::Cow;

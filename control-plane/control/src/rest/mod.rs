@@ -10,7 +10,6 @@ mod credentials;
 mod document;
 #[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
 mod fences;
-#[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
 mod guard;
 mod issue;
 #[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]

@@ -62,7 +62,7 @@ async fn a_dry_run_of_a_setting_validates_the_value_and_keeps_the_old_one() -> R
     Ok(())
 }
 
-/// Each mutating operation of the OpenAPI document: method, a path, and whether it declares `dry_run`.
+/// Each mutating operation of the API description: method, a path, and whether it declares `dry_run`.
 fn mutating_routes(document: &Value) -> Result<Vec<(String, String, bool)>> {
     let mut routes = Vec::new();
     for (path, operations) in document["paths"].as_object().context("paths")? {
