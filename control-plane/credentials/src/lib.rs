@@ -17,6 +17,7 @@
 
 pub mod apply;
 pub mod audit;
+pub mod cluster_time;
 mod codec;
 pub mod command;
 mod device_name;

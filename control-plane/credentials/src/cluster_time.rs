@@ -1,0 +1,215 @@
+//! Cluster time: a time that no single wrong clock can move.
+//!
+//! Pruning a denial and expiring a session or message cannot be undone, so none of them trusts one wall clock. Each replica
+//! keeps a [`ClusterTime`]. It advances with the monotonic clock, and is corrected from the wall clocks of a majority of the
+//! voters. A single voter has nobody to compare with, and rejects any jump that its monotonic clock does not show.
+
+use crate::ids::Millis;
+
+/// A wall clock within this many milliseconds of cluster time is correct, and is used as it is.
+pub const SKEW_TOLERANCE_MS: u64 = 2_000;
+
+/// The longest downtime, in milliseconds, that a single voter accepts after a reboot. The monotonic clock restarts with the
+/// machine, so a shorter forward jump cannot be told from downtime. Far below the time for which denials outlive their
+/// credentials.
+pub const DOWNTIME_MAX_MS: u64 = 7 * 24 * 3_600_000;
+
+/// For this many milliseconds after a reboot, a single voter follows corrections of its clock: NTP steps it early on.
+pub const SETTLING_MS: u64 = 15 * 60_000;
+
+/// A single voter approaches a wall clock that differs by up to this many milliseconds gradually, so drift and small steps
+/// need no operator.
+pub const SLEW_RANGE_MS: u64 = 5 * 60_000;
+
+/// Slewing moves cluster time by one part in this many of the elapsed time.
+const SLEW_PART: u64 = 100;
+
+/// Both clocks of a machine, read at the same moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Clocks {
+    /// The wall clock, which may be wrong and may jump.
+    pub wall: Millis,
+    /// Milliseconds since boot, including suspend.
+    pub monotonic: u64,
+}
+
+/// Another voter's response to a query for its clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reading {
+    /// Its wall clock.
+    pub wall: Millis,
+    /// Its cluster time, if that is verified.
+    pub verified: Option<Millis>,
+    /// The local monotonic clock at the moment of the reading.
+    pub monotonic: u64,
+}
+
+/// The replicas whose clocks count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Voters {
+    /// 0 while the membership is unknown.
+    pub count: usize,
+    /// False on a learner.
+    pub includes_self: bool,
+}
+
+/// A verified cluster time, stored so that it survives a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The cluster time.
+    pub time: Millis,
+    /// The monotonic clock at that time. Restore it as `None` if the machine has rebooted since.
+    pub monotonic: Option<u64>,
+}
+
+/// A clock, as its distance in milliseconds from the local monotonic clock. It changes only when that clock drifts or jumps.
+type Offset = i128;
+
+/// One replica's estimate of cluster time.
+///
+/// Call [`update`](Self::update) about once a second, and store the [`checkpoint`](Self::checkpoint) now and then. Between
+/// updates a jump of the wall clock has no effect.
+///
+/// | state | [`stamp`](Self::stamp) | [`now`](Self::now) |
+/// |---|---|---|
+/// | verified, wall clock agrees | wall clock | wall clock |
+/// | verified, wall clock is skewed | cluster time | cluster time |
+/// | not verified | the latest time known to have passed | wall clock, but not before `stamp` |
+#[derive(Clone, Debug)]
+pub struct ClusterTime {
+    verified: Option<Offset>,
+    /// A lower bound from before the reboot. Dropped once the time is verified and has settled.
+    floor: Option<Offset>,
+    /// The time of the last committed command: the only bound on a replica without a checkpoint.
+    committed: Millis,
+    /// The monotonic clock at the start, and at the last update.
+    started: u64,
+    updated: u64,
+}
+
+impl ClusterTime {
+    /// The estimate of a replica that starts. Without a reboot in between, it continues from the checkpoint as verified.
+    #[must_use]
+    pub fn new(local: Clocks, checkpoint: Option<Checkpoint>) -> ClusterTime {
+        let started = local.monotonic;
+        let verified = checkpoint.and_then(|Checkpoint { time, monotonic }| {
+            monotonic.filter(|then| *then <= started).map(|then| offset(time, then))
+        });
+        let floor = checkpoint.filter(|_| verified.is_none()).map(|before| offset(before.time, started));
+        ClusterTime { verified, floor, committed: Millis(0), started, updated: started }
+    }
+
+    /// Takes the result of one round of queries: at most one reading of each other voter.
+    pub fn update(&mut self, local: Clocks, voters: Voters, readings: &[Reading]) {
+        match (voters, readings) {
+            (Voters { count: 1, includes_self: true }, _) => self.update_alone(local),
+            // The only voter may have rejected a jump of its own wall clock.
+            (Voters { count: 1, .. }, [voter]) => {
+                self.verify(offset(voter.verified.unwrap_or(voter.wall), voter.monotonic));
+            }
+            _ => self.update_by_majority(local, voters, readings),
+        }
+        self.updated = local.monotonic;
+    }
+
+    /// Notes the time of the last committed command. It matters only while the time is not verified.
+    pub fn handle_committed(&mut self, time: Millis) {
+        self.committed = time;
+    }
+
+    /// Takes the wall clock as correct: at bootstrap, and when an operator confirms a jump.
+    pub fn accept(&mut self, local: Clocks) {
+        self.verify(offset(local.wall, local.monotonic));
+    }
+
+    /// The time for commands and log entries, and so for every irreversible step. Always available: when the time is not
+    /// verified it is too early rather than too late, and prunes or expires nothing prematurely.
+    #[must_use]
+    pub fn stamp(&self, local: Clocks) -> Millis {
+        match (self.verified, self.floor) {
+            (Some(verified), _) => {
+                let time = time(verified, local.monotonic);
+                if time.0.abs_diff(local.wall.0) <= SKEW_TOLERANCE_MS { local.wall } else { time }
+            }
+            (None, Some(floor)) => time(floor, local.monotonic),
+            (None, None) => self.committed.min(local.wall),
+        }
+    }
+
+    /// The time for checking and issuing validity periods. It is later than [`stamp`](Self::stamp) only while the time is not
+    /// verified, so that a credential that expired during a long downtime is rejected.
+    #[must_use]
+    pub fn now(&self, local: Clocks) -> Millis {
+        let stamp = self.stamp(local);
+        if self.is_verified() { stamp } else { stamp.max(local.wall) }
+    }
+
+    /// Whether a majority, the monotonic clock or an operator has confirmed the time.
+    #[must_use]
+    pub fn is_verified(&self) -> bool {
+        self.verified.is_some()
+    }
+
+    /// Milliseconds by which a wall clock is ahead of cluster time; negative if it is behind. `None` if there is nothing to
+    /// compare it with.
+    #[must_use]
+    pub fn skew(&self, wall: Millis, monotonic: u64) -> Option<i64> {
+        let skew = offset(wall, monotonic) - self.verified.or(self.floor)?;
+        Some(i64::try_from(skew).unwrap_or(if skew < 0 { i64::MIN } else { i64::MAX }))
+    }
+
+    /// The state to store. `None` while the time is not verified: the stored checkpoint then stays as it is.
+    #[must_use]
+    pub fn checkpoint(&self, local: Clocks) -> Option<Checkpoint> {
+        let time = time(self.verified?, local.monotonic);
+        Some(Checkpoint { time, monotonic: Some(local.monotonic) })
+    }
+
+    fn verify(&mut self, offset: Offset) {
+        (self.verified, self.floor) = (Some(offset), None);
+    }
+
+    /// While a minority of the clocks is wrong, the true time lies between the latest time that a majority has reached and the
+    /// earliest that a majority has not passed. With readings of all of an odd number of voters, both are the median. With
+    /// fewer they may be far apart, and the previous estimate decides: a clock that is behind must not move the time either,
+    /// because deadlines that were set by it would expire when it is corrected.
+    fn update_by_majority(&mut self, local: Clocks, voters: Voters, readings: &[Reading]) {
+        let of_peers = readings.iter().filter_map(|peer| Some(offset(peer.verified?, peer.monotonic)));
+        let estimate = self.verified.or_else(|| of_peers.min());
+        let mut clocks: Vec<Offset> = readings.iter().map(|peer| offset(peer.wall, peer.monotonic)).collect();
+        clocks.extend(voters.includes_self.then(|| offset(local.wall, local.monotonic)));
+        clocks.sort_unstable();
+        let majority = voters.count.max(clocks.len()) / 2 + 1;
+        if clocks.len() >= majority {
+            let (reached, not_passed) = (clocks[clocks.len() - majority], clocks[majority - 1]);
+            self.verify(estimate.or(self.floor).unwrap_or(reached).clamp(reached, not_passed));
+        } else if let Some(estimate) = estimate {
+            self.verify(estimate);
+        }
+    }
+
+    fn update_alone(&mut self, local: Clocks) {
+        let wall = offset(local.wall, local.monotonic);
+        if self.is_verified() && local.monotonic.saturating_sub(self.started) > SETTLING_MS {
+            self.floor = None;
+        }
+        let plausible = -Offset::from(SKEW_TOLERANCE_MS)..=Offset::from(DOWNTIME_MAX_MS);
+        match (self.verified, self.floor) {
+            (None, None) => self.verified = Some(wall),
+            (_, Some(floor)) if plausible.contains(&(wall - floor)) => self.verified = Some(wall),
+            (Some(verified), _) if (wall - verified).abs() <= Offset::from(SLEW_RANGE_MS) => {
+                let step = Offset::from(local.monotonic.saturating_sub(self.updated) / SLEW_PART);
+                self.verified = Some(wall.clamp(verified - step, verified + step));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn offset(time: Millis, monotonic: u64) -> Offset {
+    Offset::from(time.0) - Offset::from(monotonic)
+}
+
+fn time(offset: Offset, monotonic: u64) -> Millis {
+    Millis(u64::try_from((offset + Offset::from(monotonic)).max(0)).unwrap_or(u64::MAX))
+}
