@@ -1,4 +1,4 @@
-//! The clocks of a replica. Everything that decides about time asks here, so that tests can move it.
+//! The clocks of a replica's machine, which tests can move. Decisions use the cluster time derived from them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -20,7 +20,7 @@ impl Clock {
         Clock::default()
     }
 
-    /// The wall clock. Decides validity periods and stamps entries, never leases.
+    /// The wall clock. It may be wrong: it is one input to cluster time, and never decides leases.
     pub fn now(&self) -> Millis {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);

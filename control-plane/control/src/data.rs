@@ -6,6 +6,7 @@
 //! | `authority.pem`, `certificate.pem`, `key.pem` | whom the replica trusts, who it is |
 //! | `key-encryption-key` | seals signing keys; the same on every replica |
 //! | `state/` | `RocksDB`: log and state machine |
+//! | `clock.toml` | the last verified cluster time, against which the clock is checked after a restart |
 //! | `administrator.toml` | the first administrator's bundle, on the replica that founded the cluster |
 //! | `cluster-root-key.pem` | there too: to be moved to a safe place off the machine |
 //! | `founding` | present while a cluster is being founded |
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 use revoq_consensus::Store;
 use revoq_proto::client::Identity;
 use revoq_proto::pem;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -38,6 +40,7 @@ const CERTIFICATE: &str = "certificate.pem";
 const KEY: &str = "key.pem";
 const KEY_ENCRYPTION_KEY: &str = "key-encryption-key";
 const STATE: &str = "state";
+const CLOCK: &str = "clock.toml";
 const ADMINISTRATOR: &str = "administrator.toml";
 const ROOT_KEY: &str = "cluster-root-key.pem";
 const FOUNDING: &str = "founding";
@@ -202,21 +205,22 @@ impl DataFolder {
 
     /// From now on the folder belongs to this member.
     pub(crate) fn complete(&self, member: &Member) -> Result<(), Error> {
-        let text = toml::to_string(member).map_err(|error| Error::corrupt(NODE, error))?;
-        self.write(NODE, PUBLIC, text.as_bytes())?;
+        self.write_toml(NODE, member)?;
         self.remove(FOUNDING)
     }
 
     /// `None` where the folder is new.
     pub(crate) fn member(&self) -> Result<Option<Member>, Error> {
-        if !self.path.join(NODE).exists() {
-            return Ok(None);
-        }
-        let text = self.read(NODE)?;
-        let member = toml::from_str(&text);
-        member
-            .map(Some)
-            .map_err(|error| Error::corrupt(self.path.join(NODE).display().to_string(), error.message()))
+        self.read_toml(NODE)
+    }
+
+    /// The checkpoint of cluster time; `None` before the first one is written.
+    pub(crate) fn clock<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        self.read_toml(CLOCK)
+    }
+
+    pub(crate) fn write_clock(&self, checkpoint: &impl Serialize) -> Result<(), Error> {
+        self.write_toml(CLOCK, checkpoint)
     }
 
     pub(crate) fn write_identity(&self, identity: &Identity) -> Result<(), Error> {
@@ -269,6 +273,20 @@ impl DataFolder {
 
     pub(crate) fn messages(&self) -> PathBuf {
         self.path.join(MESSAGES)
+    }
+
+    fn read_toml<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
+        let path = self.path.join(name);
+        if !path.exists() {
+            return Ok(None);
+        }
+        let parsed = toml::from_str(&self.read(name)?);
+        parsed.map(Some).map_err(|error| Error::corrupt(path.display().to_string(), error.message()))
+    }
+
+    fn write_toml(&self, name: &str, value: &impl Serialize) -> Result<(), Error> {
+        let text = toml::to_string(value).map_err(|error| Error::corrupt(name, error))?;
+        self.write(name, PUBLIC, text.as_bytes())
     }
 
     fn read(&self, name: &str) -> Result<String, Error> {

@@ -113,6 +113,7 @@ async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
     let leads = messages.as_ref().is_some_and(|status| status.leader == Some(status.node));
     gauges.messages_leader.set(i64::from(leads));
     gauges.messages_applied.set(count(messages.map_or(0, |status| status.applied)));
+    gauges.clock_skew.set(pages.plane.clock.skew() as f64 / 1_000.0);
     ([METRICS], pages.metrics.text())
 }
 

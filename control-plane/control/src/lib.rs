@@ -13,6 +13,7 @@ mod api;
 mod backup;
 mod blocking;
 mod clock;
+mod cluster_clock;
 mod config;
 mod console;
 mod counts;

@@ -64,6 +64,7 @@ pub(crate) struct Gauges {
     pub(crate) usage_dropped: Gauge<i64, AtomicI64>,
     pub(crate) messages_leader: Gauge<i64, AtomicI64>,
     pub(crate) messages_applied: Gauge<i64, AtomicI64>,
+    pub(crate) clock_skew: Gauge<f64, AtomicU64>,
 }
 
 impl Metrics {
@@ -101,6 +102,11 @@ impl Metrics {
         ] {
             registry.register(name, help, gauge.clone());
         }
+        registry.register(
+            "clock_skew_seconds",
+            "How far this replica's clock is ahead of cluster time; negative if it is behind",
+            gauges.clock_skew.clone(),
+        );
         let registry = Mutex::new(registry);
         Metrics { registry, handshakes, calls, refusals, certificates_issued, counts, gauges }
     }

@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
 
-use crate::clock::Clock;
+use crate::cluster_clock::{self, ClusterClock};
 use crate::counts::Counts;
 use crate::data::DataFolder;
 use crate::dial::MutualTls;
@@ -62,7 +62,7 @@ pub(crate) struct Basis {
     pub(crate) data: DataFolder,
     pub(crate) dial: MutualTls,
     pub(crate) seal: Arc<dyn Seal>,
-    pub(crate) clock: Clock,
+    pub(crate) clock: ClusterClock,
     pub(crate) counts: Counts,
     pub(crate) feed: Feed,
 }
@@ -83,8 +83,8 @@ pub(crate) struct Plane {
     pub(crate) watchers: Arc<Watchers>,
     /// Opens and seals secrets.
     pub(crate) seal: Arc<dyn Seal>,
-    /// The replica's clocks.
-    pub(crate) clock: Clock,
+    /// Cluster time.
+    pub(crate) clock: ClusterClock,
     /// What this program knows, and what the state needs.
     pub(crate) features: Arc<Features>,
     pub(crate) data: DataFolder,
@@ -167,6 +167,7 @@ impl Plane {
         self.tasks.spawn(Arc::clone(&keeper).run(self.stop.clone()));
         self.tasks.spawn(liaison.run(self.group.leadership(), Arc::clone(&self.peers), self.stop.clone()));
         self.tasks.spawn(watch::patience(Arc::clone(&self.links), self.stop.clone()));
+        self.tasks.spawn(cluster_clock::run(Arc::clone(self), self.stop.clone()));
         self.tasks.spawn(Arc::clone(self).send_away());
         let group = self.group.clone();
         self.tasks.spawn(membership::keep(Arc::clone(self), group, marks.watch_nodes(), self.stop.clone()));
@@ -245,7 +246,8 @@ impl Plane {
         operation: Operation,
         once: Option<Once>,
     ) -> Result<(Revision, Result<Outcome, Refusal>), Error> {
-        let time = self.clock.now();
+        self.verify_time().await;
+        let time = self.clock.stamp();
         let command = Command { version: COMMAND_VERSION, actor: actor.to_owned(), time, operation, once };
         for feature in command.features() {
             self.expect_known(feature).await?;
@@ -257,6 +259,8 @@ impl Plane {
     /// The state, at least as new as everything that was answered before this call.
     pub(crate) async fn read(&self) -> Result<StateReader, Error> {
         self.group.read_barrier().await?;
+        // Callers compare the state with the time.
+        self.verify_time().await;
         self.stale_read()
     }
 

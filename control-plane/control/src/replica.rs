@@ -20,6 +20,7 @@ use crate::access::{Access, Caller};
 use crate::api::{Api, Backups, Invitations};
 use crate::backup::restore;
 use crate::clock::Clock;
+use crate::cluster_clock::ClusterClock;
 use crate::config::Config;
 use crate::data::{DataFolder, Member};
 use crate::dial::MutualTls;
@@ -92,6 +93,11 @@ impl Replica {
         let (listener, address) = bind(&config, &data).await?;
         let clock = Clock::system();
         let begun = begin(&config, &data, (&listener, address), &clock).await?;
+        let clock = ClusterClock::open(clock, &data);
+        if begun.initialize.is_some() || begun.is_restored {
+            // The cluster's first certificates were issued by this clock.
+            clock.accept();
+        }
         let survives = data.is_survivor();
         if survives {
             survive(&data, &begun.member).await?;
@@ -129,7 +135,7 @@ impl Replica {
         config: &Config,
         data: DataFolder,
         member: Member,
-        clock: Clock,
+        clock: ClusterClock,
         listener: TcpListener,
         address: SocketAddr,
     ) -> Result<Replica, Error> {
@@ -137,7 +143,9 @@ impl Replica {
         let key_encryption_key = Arc::new(data.key_encryption_key()?);
         let metrics = Arc::new(Metrics::new());
         let shared = shared_keys(config)?;
-        let tls = TlsAcceptor::from(Arc::new(tls::server(&identity, shared)?));
+        let mut tls = tls::server(&identity, shared)?;
+        tls.time_provider = Arc::new(clock.clone());
+        let tls = TlsAcceptor::from(Arc::new(tls));
         let store = Store::open(data.state())?;
         data.settle()?;
         let basis = Basis {
@@ -286,9 +294,9 @@ impl Replica {
         self.web_address
     }
 
-    /// By which it tells the time.
+    /// The clocks of its machine.
     pub fn clock(&self) -> &Clock {
-        &self.plane.clock
+        self.plane.clock.local()
     }
 
     /// The first administrator's bundle; the file is there on the replica that founded the cluster.

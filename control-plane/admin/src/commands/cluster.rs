@@ -48,6 +48,12 @@ pub enum Command {
         #[arg(long, required = true)]
         others_are_lost: bool,
     },
+    /// Confirm that a jump of the only replica's clock is correct; whatever is due by the new time expires
+    AcceptClock {
+        /// Show how far cluster time would move, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Write a backup of everything but messages; only the replicas' secret opens it
     Backup(BackUp),
     /// Print the cluster authority's certificate, PEM
@@ -93,6 +99,13 @@ struct Restored {
 }
 
 #[derive(Serialize)]
+struct AcceptedClock {
+    dry_run: bool,
+    before: Timestamp,
+    after: Timestamp,
+}
+
+#[derive(Serialize)]
 struct Root {
     pem: String,
 }
@@ -121,6 +134,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
         }
         Command::Resize(resize) => resize::run(app, resize).await,
         Command::Restore { .. } => restore(app).await,
+        Command::AcceptClock { dry_run } => accept_clock(app, dry_run).await,
         Command::Backup(arguments) => backup::run(app, arguments).await,
         Command::Root => {
             let call = |channel, request| async move { ClusterClient::new(channel).root(request).await };
@@ -148,6 +162,16 @@ async fn restore(app: &mut App<'_>) -> Result<(), Error> {
     app.screen.either(&restored, || {
         let Restored { replica, revision } = &restored;
         format!("replica {replica} starts again, and goes on alone from revision {revision}\n")
+    })
+}
+
+async fn accept_clock(app: &mut App<'_>, dry_run: bool) -> Result<(), Error> {
+    let call = |channel, request| async move { ClusterClient::new(channel).accept_clock(request).await };
+    let answer = app.api()?.change(v1::AcceptClockRequest { dry_run }, call).await?;
+    let accepted = AcceptedClock { dry_run, before: answer.before_ms.into(), after: answer.after_ms.into() };
+    app.screen.either(&accepted, || {
+        let verb = if dry_run { "would move" } else { "moved" };
+        format!("cluster time {verb} from {} to {}\n", accepted.before, accepted.after)
     })
 }
 

@@ -42,6 +42,7 @@ actions! {
     ShowCluster: "Cluster.Status", Auditor;
     CreateJoinToken: "Cluster.CreateJoinToken", Administrator;
     RemoveNode: "Cluster.RemoveNode", Administrator;
+    AcceptClock: "Cluster.AcceptClock", Administrator;
     Resize: "Cluster.Resize", Administrator;
     Restore: "Cluster.Restore", Administrator;
     DrainNode: "Nodes.Drain", Administrator;

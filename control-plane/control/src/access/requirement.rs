@@ -47,6 +47,7 @@ const TABLE: &[(&str, &[(&str, Requirement)])] = &[
             ("Sessions", Replica),
             ("Brokers", Replica),
             ("Features", Replica),
+            ("Clock", Replica),
             ("Tap", Replica),
             ("Publish", Replica),
         ],

@@ -80,6 +80,18 @@ impl Cluster for Api {
         .await
     }
 
+    async fn accept_clock(
+        &self,
+        request: Request<v1::AcceptClockRequest>,
+    ) -> Result<Response<v1::AcceptClockResponse>, Status> {
+        let (caller, v1::AcceptClockRequest { dry_run }) = call(request);
+        answer(async {
+            let (before, after) = self.operations.accept_clock(&caller, dry_run).await?;
+            Ok(v1::AcceptClockResponse { before_ms: before.0, after_ms: after.0 })
+        })
+        .await
+    }
+
     async fn root(
         &self,
         _: Request<v1::ClusterRootRequest>,

@@ -55,7 +55,8 @@ impl LeaseKeeper {
             |leases: &mut Leases| leases.settled().then(|| leases.forgettable(moment(), FORGET_AFTER));
         let gone = self.leases(settled).ok().flatten()?;
         let rotation = millis(self.ticket_rotation());
-        let ticket_keys = self.clock.now().0 >= marks.ticket_keys().saturating_add(rotation);
+        // A rotation that was stamped with a time in the future must not postpone the next one.
+        let ticket_keys = self.clock.stamp().0.abs_diff(marks.ticket_keys()) >= rotation;
         let remove = |node| Operation::RemoveNode { node: NodeId(node) };
         let forget: Vec<_> = gone.into_iter().take(FORGET_AT_ONCE).map(remove).collect();
         (ticket_keys || !forget.is_empty()).then_some(Due { ticket_keys, forget })

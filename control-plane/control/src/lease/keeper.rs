@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 use super::ground::Ground;
 use super::served::{Outlet, Served};
 use super::{millis, moment};
-use crate::clock::Clock;
+use crate::cluster_clock::ClusterClock;
 use crate::counts::{Counts, Limit};
 use crate::error::Error;
 use crate::machine::Marks;
@@ -63,7 +63,7 @@ pub(crate) struct LeaseKeeper {
     account: Mutex<Account>,
     pub(super) ground: Arc<dyn Ground>,
     pub(super) feed: Arc<Feed>,
-    pub(super) clock: Clock,
+    pub(super) clock: ClusterClock,
     marks: Arc<Marks>,
     renewals: Notify,
     /// A broker is reached elsewhere than before.
@@ -79,7 +79,7 @@ impl LeaseKeeper {
         ground: Arc<dyn Ground>,
         feed: Arc<Feed>,
         marks: Arc<Marks>,
-        clock: Clock,
+        clock: ClusterClock,
         counts: Counts,
     ) -> LeaseKeeper {
         let settings = Settings::default();

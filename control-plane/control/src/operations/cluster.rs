@@ -51,6 +51,7 @@ impl Operations {
             warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
             warnings.extend(warnings::of_tenants(&reader, has_policies)?);
             warnings.extend(warnings::of_drained(&reader)?);
+            warnings.extend(self.plane.clock_warnings());
             ClusterStatus {
                 name: query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default(),
                 leader: group.leader,

@@ -220,7 +220,7 @@ impl Operations {
         Command::Discard(what.clone()).encode(&mut commands);
         // The leader's own commands have higher numbers: it does not take the answer to this one for one of theirs.
         let batches = vec![Batch { from: None, first: 0, commands: &commands }];
-        let entry = Entry { time: self.now().0, limits: NO_LIMITS, batches }.encode();
+        let entry = Entry { time: self.plane.clock.stamp().0, limits: NO_LIMITS, batches }.encode();
         self.plane.messages.serving()?.propose(entry).await?;
         Ok(())
     }

@@ -10,6 +10,7 @@ mod authorities;
 mod backup;
 mod certificates;
 mod client_request;
+mod clock;
 mod cluster;
 mod details;
 mod devices;
@@ -146,7 +147,7 @@ impl Operations {
         permit: Permit<'_>,
         operation: Operation,
     ) -> Result<Applied, Error> {
-        let command = Command::new(permit.caller().to_string(), self.now(), operation);
+        let command = Command::new(permit.caller().to_string(), self.plane.clock.stamp(), operation);
         Ok(revoq_credentials::apply(reader, Revision(reader.applied() + 1), &command)?)
     }
 

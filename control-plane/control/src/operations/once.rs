@@ -25,7 +25,7 @@ impl Operations {
     /// What the request came to, if it was carried out before.
     pub(crate) async fn before(&self) -> Result<Option<Outcome>, Error> {
         let Some(once) = &self.once else { return Ok(None) };
-        Ok(query::answered(&self.plane.read().await?, once, self.now())?)
+        Ok(query::answered(&self.plane.read().await?, once, self.plane.clock.stamp())?)
     }
 
     /// Proposes what the request asks for.

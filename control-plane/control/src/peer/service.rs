@@ -80,6 +80,10 @@ impl Peer for PeerService {
         Ok(Response::new(self.plane.features_for_peer()))
     }
 
+    async fn clock(&self, _: Request<v1::PeerClockRequest>) -> Result<Response<v1::PeerClockReply>, Status> {
+        Ok(Response::new(self.plane.clock_for_peer()))
+    }
+
     async fn sessions(
         &self,
         request: Request<v1::PeerSessionsRequest>,

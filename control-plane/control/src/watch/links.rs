@@ -12,7 +12,7 @@ use super::snapshot::Snapshot;
 use super::source::Rows;
 use super::usage::Usage;
 use super::watchers::Watchers;
-use crate::clock::Clock;
+use crate::cluster_clock::ClusterClock;
 use crate::counts::Counts;
 use crate::peer::Liaison;
 use crate::topics::Taps;
@@ -44,7 +44,7 @@ pub(crate) struct Links {
     pub(crate) liaison: Arc<Liaison>,
     pub(crate) usage: Arc<Usage>,
     pub(crate) taps: Arc<Taps>,
-    pub(crate) clock: Clock,
+    pub(crate) clock: ClusterClock,
     pub(crate) snapshots: Arc<Semaphore>,
     pub(crate) counts: Counts,
     pub(crate) features: Arc<Features>,

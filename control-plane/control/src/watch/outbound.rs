@@ -123,8 +123,10 @@ impl Outbound {
             self.applied.mark_unchanged();
             if let Some(message) = self.ready()? {
                 self.watcher.taken();
-                let time_ms = self.links.clock.now().0;
-                return Ok(ControlMessage { message: Some(message), time_ms });
+                let clock = &self.links.clock;
+                let (time_ms, cluster_time_ms) =
+                    (clock.local().now().0, clock.verified().unwrap_or_default().0);
+                return Ok(ControlMessage { message: Some(message), time_ms, cluster_time_ms });
             }
             if self.wants_snapshot.is_none() {
                 self.wait().await;

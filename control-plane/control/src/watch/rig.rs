@@ -23,6 +23,7 @@ use tonic::Status;
 use super::source::ChangeRows;
 use super::{Feed, FeedEvent, Links, Rows, Snapshot, Stored, Watchers, inbound, outbound, patience};
 use crate::clock::Clock;
+use crate::cluster_clock::ClusterClock;
 use crate::counts::Counts;
 use crate::error::Error;
 use crate::lease::{Ground, LeaseKeeper};
@@ -155,7 +156,8 @@ impl Rig {
             state,
         });
         machine.restored(10, &MemoryStore::new()).expect("an empty state");
-        let clock = Clock::system();
+        let clock = ClusterClock::new(Clock::system(), None);
+        clock.accept();
         let counts = Counts::default();
         let marks = machine.marks();
         let keeper =

@@ -3,6 +3,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
 use revoq_credentials::{Fingerprint, Millis, Operation};
 use revoq_proto::v1::broker_message::Usage as Report;
 use tokio::sync::Notify;
@@ -23,9 +24,9 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// Takes a report. Times beyond `now` are taken as `now`: a broker's clock may be ahead.
+    /// Takes a report. The broker node's clock may be wrong, so its time counts only within the tolerance before `now`.
     pub(crate) fn report(&self, report: &Report, now: Millis) {
-        let time = Millis(report.time_ms.min(now.0));
+        let time = Millis(report.time_ms).clamp(now.minus(SKEW_TOLERANCE_MS), now);
         let mut waiting = self.waiting.lock();
         for fingerprint in &report.fingerprints {
             let Ok(fingerprint) = <[u8; 32]>::try_from(fingerprint.as_ref()) else { continue };

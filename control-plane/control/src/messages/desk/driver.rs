@@ -91,6 +91,11 @@ impl Driver {
         let published = backing.machine.subscribe();
         let (group, plane) = (&backing.group, &backing.plane);
         plane.group.read_barrier().await?;
+        plane.verify_time().await;
+        // Deadlines that are set by a time that is too early would all pass once a majority corrects it.
+        if plane.clock.verified().is_none() && !plane.is_only_voter() {
+            return Err(Error::Unavailable("no majority has reported its clock yet".to_owned()));
+        }
         let proof = group.prove_leadership().await?;
         if proof.term != term {
             return Err(Error::Unavailable("the leadership has moved".to_owned()));
@@ -152,7 +157,7 @@ impl Driver {
 
     /// Carries out what the desk has decided.
     async fn drain(&mut self, room: &Arc<Notify>) -> Result<(), Error> {
-        while let Some(entry) = self.desk.next_entry(self.backing.plane.clock.now().0, LIMITS) {
+        while let Some(entry) = self.desk.next_entry(self.backing.plane.clock.stamp().0, LIMITS) {
             let landing = self.backing.group.submit(entry.into()).await?;
             self.news.spawn(async { News::Landed(landing.await.map(drop).map_err(Error::from)) });
         }
@@ -269,7 +274,7 @@ impl Driver {
         }
         self.desk.handle_nodes(now, look.nodes);
         self.desk.handle_holders(now, look.holders);
-        let before = self.backing.plane.clock.now().0.saturating_sub(SPOKEN_WITHIN);
+        let before = self.backing.plane.clock.stamp().0.saturating_sub(SPOKEN_WITHIN);
         self.desk.handle_unspoken(now, &look.unspoken, look.unspoken_until, before);
         // Beside the other chores, which may take long.
         if look.is_due && self.desk.chores() <= CHORES_MAX {

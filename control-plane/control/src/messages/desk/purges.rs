@@ -32,7 +32,7 @@ const STRIDE: u64 = 1_000;
 /// The state cannot be read. It ends with the driver otherwise.
 pub(super) async fn follow(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -> Result<(), Error> {
     let lately = backing.plane.leases.lease() + AGAIN;
-    let since = backing.plane.clock.now().0.saturating_sub(millis(lately));
+    let since = backing.plane.clock.stamp().0.saturating_sub(millis(lately));
     let mut after = revision_before(&backing.plane.group, since)?;
     let mut later = None;
     loop {

@@ -1,6 +1,7 @@
 //! What the driver reads from the state. It may take long, so each of these is called off the workers.
 
 use revoq_consensus::Group;
+use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
 use revoq_lease::NodeRow;
 use revoq_shard::query::{self, SharedSubscription, Sums, Unspoken};
 use revoq_shard::{Position, Process};
@@ -35,8 +36,13 @@ pub(super) struct Look {
 pub(super) fn look(backing: &Backing) -> Result<Look, Error> {
     let (_, nodes) = backing.plane.group.brokers()?;
     let reader = backing.group.reader()?;
-    let is_due = query::is_due(&reader, backing.plane.clock.now().0)?;
-    let unspoken = query::unspoken(&reader, WILLS)?;
+    let now = backing.plane.clock.stamp().0;
+    let is_due = query::is_due(&reader, now)?;
+    let mut unspoken = query::unspoken(&reader, WILLS)?;
+    // A will that a wrong clock stamped must not wait until that time comes.
+    for will in unspoken.iter_mut().filter(|will| will.since > now + 2 * SKEW_TOLERANCE_MS) {
+        will.since = 0;
+    }
     let last = unspoken.last().filter(|_| unspoken.len() == WILLS).map(|will| will.position);
     let unspoken_until = last.unwrap_or(Position::end_of(reader.applied()));
     Ok(Look { nodes, holders: query::processes(&reader)?, is_due, unspoken, unspoken_until })

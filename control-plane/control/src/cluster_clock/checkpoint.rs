@@ -1,0 +1,35 @@
+//! The file in which cluster time survives a restart.
+
+use revoq_credentials::Millis;
+use revoq_credentials::cluster_time::Checkpoint;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use crate::data::DataFolder;
+use crate::error::Error;
+
+/// Changes with each boot, when the monotonic clock restarts.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    time_ms: u64,
+    monotonic_ms: Option<u64>,
+    boot_id: Option<String>,
+}
+
+/// An unreadable checkpoint counts as none: refusing to start would block revocations.
+pub(super) fn load(data: &DataFolder) -> Option<Checkpoint> {
+    let stored = data.clock::<Stored>();
+    let stored = stored.inspect_err(|error| warn!(%error, "the stored cluster time is ignored")).ok()??;
+    let is_same_boot = stored.boot_id.is_some() && stored.boot_id == boot_id();
+    Some(Checkpoint { time: Millis(stored.time_ms), monotonic: stored.monotonic_ms.filter(|_| is_same_boot) })
+}
+
+pub(super) fn store(data: &DataFolder, Checkpoint { time, monotonic }: Checkpoint) -> Result<(), Error> {
+    data.write_clock(&Stored { time_ms: time.0, monotonic_ms: monotonic, boot_id: boot_id() })
+}
+
+fn boot_id() -> Option<String> {
+    std::fs::read_to_string(BOOT_ID).ok().map(|id| id.trim().to_owned())
+}
