@@ -174,6 +174,7 @@ impl Broker {
             sessions: node.sessions.clone(),
             router: node.router.clone(),
             shard: node.shard.clone(),
+            epoch: node.epoch.clone(),
             trust: node.trust.clone(),
             tickets: node.tickets.clone(),
             gateway,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub(crate) use revoq_lease::Now;
-use revoq_message::{Epoch, Tick};
+use revoq_message::Tick;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// Both clocks, now.
@@ -16,12 +16,6 @@ pub(crate) fn now() -> Now {
 #[inline]
 pub(crate) fn tick(now: Now) -> Tick {
     Tick(now.boot)
-}
-
-/// By which other machines understand the times of this one.
-pub(crate) fn epoch() -> Epoch {
-    let now = now();
-    Epoch::at(tick(now), now.wall)
 }
 
 /// `CLOCK_BOOTTIME` in full, for measuring.

@@ -17,7 +17,7 @@ use crate::listeners::{Listeners, quic};
 use crate::messages::mesh::Mesh;
 use crate::messages::retained::{self, NewStore};
 use crate::messages::shard::{self, Shard};
-use crate::messages::{Router, Sessions, sessions};
+use crate::messages::{ClusterEpoch, Router, Sessions, sessions};
 use crate::metrics::Metrics;
 use crate::transport::tls::{ServerCertificate, Setup, Tickets, Trust, Verifier, provider};
 use crate::transport::{Handshake, Slots};
@@ -28,6 +28,7 @@ pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) access: Arc<Access>,
     pub(crate) router: Arc<Router>,
+    pub(crate) epoch: ClusterEpoch,
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) shard: Arc<Shard>,
@@ -61,7 +62,14 @@ impl Node {
         let usage = Usage::new(metrics.limits.usage.clone());
         let proofs = Proofs::new(limits.lookups_cached_max, proof_threads());
         let access = Arc::new(Access::new(lookups, usage, proofs, metrics.cuts.clone()));
-        let mesh = Arc::new(Mesh::new(id, shared_strategy, limits.mesh_queue_bytes_max, metrics.clone()));
+        let epoch = ClusterEpoch::default();
+        let mesh = Arc::new(Mesh::new(
+            id,
+            shared_strategy,
+            limits.mesh_queue_bytes_max,
+            epoch.clone(),
+            metrics.clone(),
+        ));
         let router = Router::new(
             &limits,
             session_config.clone(),
@@ -75,6 +83,7 @@ impl Node {
         let shard = Arc::new(Shard::new(shard::Parts {
             channel,
             node: id.0,
+            epoch: epoch.clone(),
             mesh: mesh.clone(),
             router: router.clone(),
             view: access.view.clone(),
@@ -108,6 +117,7 @@ impl Node {
             name,
             access,
             router,
+            epoch,
             mesh,
             sessions,
             shard,
@@ -170,6 +180,7 @@ impl Node {
         metrics.retained_messages.set(messages as u64);
         metrics.retained_bytes.set(bytes as u64);
         metrics.lease_left_ms.set(access.freshness.left(clock::now()));
+        metrics.clock_skew.set(self.epoch.skew_ms(clock::now()) / 1_000);
         metrics.ready.set(u64::from(self.unready().is_none()));
     }
 }

@@ -1,5 +1,6 @@
 //! Messages: from who publishes to who subscribes, also while that client is away, and what is retained.
 
+mod cluster_epoch;
 pub(crate) mod figures;
 pub(crate) mod mesh;
 pub(crate) mod retained;
@@ -10,6 +11,7 @@ mod space;
 mod subscriptions;
 pub(crate) mod taps;
 
+pub(crate) use cluster_epoch::ClusterEpoch;
 pub(crate) use router::Router;
 pub(crate) use sessions::Sessions;
 pub(crate) use space::{Publisher, Space, position_of};

@@ -23,7 +23,7 @@ use crate::access::Access;
 use crate::error::Error;
 use crate::messages::mesh::Gateway;
 use crate::messages::shard::Shard;
-use crate::messages::{Router, Sessions};
+use crate::messages::{ClusterEpoch, Router, Sessions};
 use crate::metrics::Metrics;
 use crate::transport::tls::{Tickets, Trust};
 use stream::Ended;
@@ -52,6 +52,7 @@ pub(crate) struct Governed {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) router: Arc<Router>,
     pub(crate) shard: Arc<Shard>,
+    pub(crate) epoch: ClusterEpoch,
     pub(crate) trust: Arc<Trust>,
     pub(crate) tickets: Arc<Tickets>,
     /// Absent where this node has no links to others.

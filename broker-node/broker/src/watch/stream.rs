@@ -197,13 +197,15 @@ impl Stream<'_> {
         self.renew_at = tokio::time::Instant::now();
     }
 
-    fn handle_grant(&mut self, grant: &Grant, time_ms: u64) {
+    fn handle_grant(&mut self, grant: &Grant, time_ms: u64, cluster_time_ms: u64) {
         while let Some((sequence, sent)) = self.renewals.front().copied() {
             if sequence > grant.sequence {
                 return;
             }
             self.renewals.pop_front();
             if sequence == grant.sequence {
+                // First, so that no client publishes before the time is known.
+                self.driver.governed.epoch.observe(sent, clock::now(), cluster_time_ms);
                 self.driver.governed.access.freshness.grant(sent, grant.lease_ms);
                 self.pauses.granted(sent, time_ms);
                 self.served = true;
@@ -229,7 +231,7 @@ impl Stream<'_> {
                 Ok(())
             }
             Some(Inbound::Grant(grant)) => {
-                self.handle_grant(&grant, message.time_ms);
+                self.handle_grant(&grant, message.time_ms, message.cluster_time_ms);
                 Ok(())
             }
             Some(Inbound::Sessions(query)) => {

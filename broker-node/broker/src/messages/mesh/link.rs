@@ -19,6 +19,7 @@ use revoq_routing::Notice;
 use tokio::sync::oneshot;
 
 use super::outbox::{Forgotten, Full, OfferId, Outbox, Publish};
+use crate::messages::ClusterEpoch;
 
 /// A node that has acknowledged nothing for so long takes nothing.
 const STUCK_AFTER_MS: u64 = 250;
@@ -123,9 +124,10 @@ impl Sending {
     pub(super) fn publish(
         &mut self,
         publish: &Publish,
+        epoch: &ClusterEpoch,
         now: impl FnOnce() -> Tick,
     ) -> Result<Option<oneshot::Receiver<()>>, Full> {
-        self.outbox.publish(publish)?;
+        self.outbox.publish(publish, epoch)?;
         self.wake();
         if !self.outbox.is_long() || !self.is_open() || now().since(self.progressed) >= STUCK_AFTER_MS {
             return Ok(None);

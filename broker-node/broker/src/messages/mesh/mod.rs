@@ -42,6 +42,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use crate::clock;
+use crate::messages::ClusterEpoch;
 use crate::metrics::Metrics;
 pub(crate) use gateway::{Gateway, Parts};
 use kept::KEPT;
@@ -91,6 +92,7 @@ pub(crate) struct Mesh {
     offers: Mutex<Offers>,
     /// Where the last message stands that the replicated log retains and that clients of this node have got.
     retained: AtomicU64,
+    epoch: ClusterEpoch,
     keeper: OnceLock<Weak<dyn Keeper>>,
     metrics: Arc<Metrics>,
 }
@@ -125,6 +127,7 @@ impl Mesh {
         node: NodeId,
         strategy: Strategy,
         queue_bytes_max: usize,
+        epoch: ClusterEpoch,
         metrics: Arc<Metrics>,
     ) -> Mesh {
         let keys = HashKeys::from(rand::random::<[u64; 4]>());
@@ -137,6 +140,7 @@ impl Mesh {
             peers: ArcSwap::default(),
             offers: Mutex::default(),
             retained: AtomicU64::new(0),
+            epoch,
             keeper: OnceLock::new(),
             metrics,
         }
@@ -308,7 +312,7 @@ impl Mesh {
         publish: &Publish,
         refused: &mut Vec<Offered>,
     ) -> Result<Option<oneshot::Receiver<()>>, Full> {
-        let sent = peer.sending.lock().publish(publish, || clock::tick(clock::now()));
+        let sent = peer.sending.lock().publish(publish, &self.epoch, || clock::tick(clock::now()));
         if sent.is_err() {
             self.metrics.mesh.lost[publish.message.qos() as usize].inc();
             let mut open = self.offers.lock();
@@ -443,7 +447,7 @@ impl Mesh {
 
     fn take_items(&self, inbound: &dyn Inbound, peer: &Arc<Peer>, items: Bytes) -> Result<Ack, Status> {
         let mut ack = Ack::Soon;
-        let mut items = Reader::new(items, clock::now()).peekable();
+        let mut items = Reader::new(items, clock::now(), &self.epoch).peekable();
         while let Some(item) = items.next() {
             match item.map_err(|fault| Status::invalid_argument(fault.to_string()))? {
                 Item::Publish(publish) => inbound.receive(publish, peer),

@@ -11,6 +11,7 @@ use revoq_routing::Notice;
 use revoq_shard::Position;
 
 use super::wire::Writer;
+use crate::messages::ClusterEpoch;
 
 /// Items that may wait; messages of QoS 0 leave half of the room to the others. Small messages cost the other node more than
 /// their bytes.
@@ -126,14 +127,14 @@ impl Outbox {
     }
 
     /// Adds a message, where there is room for one of its QoS.
-    pub(super) fn publish(&mut self, publish: &Publish) -> Result<(), Full> {
+    pub(super) fn publish(&mut self, publish: &Publish, epoch: &ClusterEpoch) -> Result<(), Full> {
         let qos = publish.message.qos();
         let size = publish.message.size() + size_of_val(&publish.offers[..]);
         let share = if qos == QoS::AtMostOnce { 2 } else { 1 };
         if self.items > 0 && (self.bytes + size > self.bytes_max / share || self.items >= ITEMS_MAX / share) {
             return Err(Full);
         }
-        self.add(false, size, |writer| writer.put_message(publish));
+        self.add(false, size, |writer| writer.put_message(publish, epoch));
         let content = &mut self.open.content;
         content.messages[qos as usize] += usize::from(publish.is_for_all);
         content
@@ -282,7 +283,7 @@ mod tests {
             Ok(Item::Notice(_)) => None,
             other => panic!("{other:?}"),
         };
-        Some((Reader::new(items, clock::now()).map(payload).collect(), last))
+        Some((Reader::new(items, clock::now(), &ClusterEpoch::default()).map(payload).collect(), last))
     }
 
     #[test]
@@ -291,11 +292,13 @@ mod tests {
         let notice = Notice::Filter { key, was: Wants::NOTHING, wants: Wants::EVERYTHING };
         let (mut outbox, one) = (Outbox::new(1_000), |n: u8| Some(Bytes::from(vec![n])));
         for n in 1..=2 {
-            outbox.publish(&publish(vec![n], QoS::AtLeastOnce)).expect("there is room");
+            outbox
+                .publish(&publish(vec![n], QoS::AtLeastOnce), &ClusterEpoch::default())
+                .expect("there is room");
         }
         assert_eq!(take(&mut outbox), Some((vec![one(1), one(2)], 2)));
         assert_eq!(outbox.notify(&notice), 3);
-        outbox.publish(&publish(vec![4], QoS::AtMostOnce)).expect("there is room");
+        outbox.publish(&publish(vec![4], QoS::AtMostOnce), &ClusterEpoch::default()).expect("there is room");
         assert_eq!(take(&mut outbox), Some((vec![None], 3)));
         assert_eq!(take(&mut outbox), Some((vec![one(4)], 4)));
         assert_eq!((take(&mut outbox), outbox.waiting().0), (None, 4));
@@ -311,7 +314,10 @@ mod tests {
         let mut outbox = Outbox::new(bytes_max);
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
             let large = publish(vec![0; bytes_max / 8 - 1_000], qos);
-            assert_eq!([(); 5].map(|()| outbox.publish(&large)), [Ok(()), Ok(()), Ok(()), Ok(()), Err(Full)]);
+            assert_eq!(
+                [(); 5].map(|()| outbox.publish(&large, &ClusterEpoch::default())),
+                [Ok(()), Ok(()), Ok(()), Ok(()), Err(Full)]
+            );
         }
         assert_eq!((outbox.forget(true).messages, outbox.waiting()), ([4, 4, 0], (0, 0)));
     }

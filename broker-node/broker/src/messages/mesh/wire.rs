@@ -19,6 +19,7 @@ use revoq_shard::Position;
 
 use super::outbox::{Item, Offer, OfferId, Publish};
 use crate::clock::{self, Now};
+use crate::messages::ClusterEpoch;
 
 const TENANT: u8 = 1;
 const MESSAGE: u8 = 2;
@@ -68,14 +69,14 @@ impl Writer {
         self.items.freeze()
     }
 
-    pub(super) fn put_message(&mut self, publish: &Publish) {
+    pub(super) fn put_message(&mut self, publish: &Publish, cluster: &ClusterEpoch) {
         let Publish { tenant, message, is_for_all, offers, position } = publish;
         let length = message.encoded_len();
         self.items.reserve(MESSAGE_HEAD + OFFER_SIZE * offers.len() + length);
         let epoch = match &self.context {
             Some((last, epoch)) if last == tenant => *epoch,
             context => {
-                let epoch = context.as_ref().map_or_else(clock::epoch, |(_, epoch)| *epoch);
+                let epoch = context.as_ref().map_or_else(|| cluster.at(clock::now()), |(_, epoch)| *epoch);
                 self.context = Some((tenant.clone(), epoch));
                 put_short(TENANT, tenant.as_str().as_bytes(), &mut self.items);
                 epoch
@@ -150,14 +151,13 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub(super) fn new(items: Bytes, now: Now) -> Reader {
-        let now_here = clock::tick(now);
+    pub(super) fn new(items: Bytes, now: Now, cluster: &ClusterEpoch) -> Reader {
         Reader {
             items,
             tenant: None,
             position: Position::START,
-            now: now_here,
-            epoch: Epoch::at(now_here, now.wall),
+            now: clock::tick(now),
+            epoch: cluster.at(now),
         }
     }
 

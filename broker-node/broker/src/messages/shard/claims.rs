@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use revoq_credentials::DeviceName;
@@ -21,7 +20,6 @@ use tokio::time::{Instant, timeout};
 use super::reading::{Resumed, Subscribed};
 use super::{Follower, Logged, Shard, Then, Waiter};
 use crate::access::{Entry, Shut};
-use crate::clock;
 
 /// A client without a kept session waits for its client id for this part of a lease.
 const BRIEF_PART: u32 = 10;
@@ -138,7 +136,7 @@ impl Shard {
         until: Option<Instant>,
     ) -> oneshot::Receiver<Logged> {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        let will = wish.will.as_ref().map(|(will, delay_s)| (encoded(will), *delay_s));
+        let will = wish.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
         let fingerprints = entry.principal.fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
         let command = Command::Claim(Claim {
             client: client(entry),
@@ -165,13 +163,6 @@ fn client(entry: &Entry) -> Client<'_> {
 
 fn exchange((packet_id, position): (PacketId, u64), is_at_least_once: bool) -> Exchange {
     Exchange { packet_id: packet_id.get(), message: Some(Position(position)), is_at_least_once }
-}
-
-/// As the log stores a message.
-pub(super) fn encoded(message: &Message) -> Bytes {
-    let mut bytes = Vec::with_capacity(message.encoded_len());
-    message.encode(clock::epoch(), &mut bytes);
-    bytes.into()
 }
 
 impl Held {
@@ -293,7 +284,7 @@ impl Held {
         packet_id: Option<PacketId>,
         groups: &[u64],
     ) -> oneshot::Receiver<Logged> {
-        let message = encoded(message);
+        let message = self.shard.epoch.encode(message);
         let session = self.is_kept().then(|| self.session());
         let packet_id = packet_id.filter(|_| session.is_some()).map_or(0, PacketId::get);
         let groups = groups.to_vec();

@@ -19,8 +19,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::claims::encoded;
-use super::queues::decode;
 use super::{Logged, Shard};
 use crate::access::Shut;
 use crate::clock::{self, Now, duration_millis};
@@ -121,7 +119,7 @@ impl Shard {
 
     /// Publishes the will of a client that is gone to all who are not served by the log.
     fn publish_will(&self, tenant: &str, position: Position, will: Bytes) {
-        let (Ok(tenant), Some(will)) = (tenant.parse::<TenantName>(), decode(will)) else {
+        let (Ok(tenant), Some(will)) = (tenant.parse::<TenantName>(), self.epoch.decode(will)) else {
             return tracing::error!(tenant, "the log sent a will that cannot be read");
         };
         let standing = if will.retain() { position } else { Position::START };
@@ -137,7 +135,7 @@ impl Shard {
 
 impl Keeper for Shard {
     fn share(&self, tenant: &TenantName, message: &Message, group: u64) {
-        let message = encoded(message);
+        let message = self.epoch.encode(message);
         let share = Share { tenant: tenant.as_str(), message: &message, groups: vec![group] };
         self.tell(&Command::Share(share));
     }

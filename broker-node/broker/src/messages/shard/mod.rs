@@ -40,7 +40,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::mesh::Mesh;
-use super::{Router, Space};
+use super::{ClusterEpoch, Router, Space};
 use crate::clock;
 use crate::metrics::Metrics;
 pub(crate) use claims::{Continued, Held, NotHeld, Wish};
@@ -73,6 +73,7 @@ pub(crate) struct Shard {
     pages: Pages,
     /// For how long the table of interest holds.
     freshness: Freshness,
+    epoch: ClusterEpoch,
     mesh: Arc<Mesh>,
     router: Arc<Router>,
     view: Arc<ArcSwap<View>>,
@@ -84,6 +85,7 @@ pub(crate) struct Parts {
     pub(crate) channel: ControlChannel,
     /// The number of this node.
     pub(crate) node: u64,
+    pub(crate) epoch: ClusterEpoch,
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) router: Arc<Router>,
     pub(crate) view: Arc<ArcSwap<View>>,
@@ -100,7 +102,7 @@ pub(crate) struct Logged {
 
 impl Shard {
     pub(crate) fn new(parts: Parts) -> Shard {
-        let Parts { channel, node, mesh, router, view, metrics } = parts;
+        let Parts { channel, node, epoch, mesh, router, view, metrics } = parts;
         Shard {
             incarnation: rand::random(),
             leader: channel.clone().in_order_of(node),
@@ -111,6 +113,7 @@ impl Shard {
             needed: Notify::new(),
             pages: Pages::new(),
             freshness: Freshness::default(),
+            epoch,
             mesh,
             router,
             view,

@@ -21,7 +21,6 @@ use revoq_session::{Message, PublishToken};
 use revoq_shard::{Command, Outcome, Position, Publish};
 use tokio::time::timeout;
 
-use super::claims::encoded;
 use super::{Held, Logged, Shard};
 use crate::messages::{Publisher, Space};
 
@@ -161,7 +160,7 @@ impl Shard {
         let (mut outcome, mut position) = (Outcome::Published(false), Position::START);
         if message.retain() || !groups.is_empty() || self.is_wanted(&space, &message) {
             self.begin_to_listen();
-            let stored = encoded(&message);
+            let stored = self.epoch.encode(&message);
             let (tenant, groups) = (tenant.as_str(), groups.clone());
             let publish = Publish { tenant, session: None, packet_id: 0, message: &stored, groups };
             let logged = self.command(&Command::Publish(publish)).await.ok()?;

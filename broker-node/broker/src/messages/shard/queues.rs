@@ -5,13 +5,12 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoq_message::{Message, SubscriptionTerms};
+use revoq_message::SubscriptionTerms;
 use revoq_mqtt::TopicFilter;
 use revoq_shard::{Position, Up};
 
 use super::Shard;
 use super::follower::{Follower, Stored};
-use crate::clock;
 
 /// See the module.
 #[derive(Default)]
@@ -150,7 +149,7 @@ impl Shard {
         queues: &[Position],
         message: Bytes,
     ) {
-        let Some(message) = decode(message) else {
+        let Some(message) = self.epoch.decode(message) else {
             return tracing::error!(%position, "the log sent a message that cannot be read");
         };
         if message.retain() {
@@ -178,10 +177,4 @@ impl Shard {
     pub(super) fn miss(&self, until: Position) {
         self.queues.lock().sessions.values().for_each(|follower| follower.miss(until));
     }
-}
-
-/// As the log has it.
-pub(super) fn decode(mut message: Bytes) -> Option<Message> {
-    let message = Message::decode(&mut message, clock::epoch()).ok()?;
-    Some(message.received_by(clock::tick(clock::now())))
 }

@@ -16,8 +16,8 @@ use tonic::Status;
 
 use super::driver::client;
 use super::follower::Stored;
-use super::queues::decode;
 use super::{Follower, Held, NotHeld, Shard};
+use crate::messages::ClusterEpoch;
 
 /// For one replica's answer, which may wait until its state is new enough, ...
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -78,7 +78,7 @@ impl Held {
             NotHeld::NoAnswer
         };
         let reply = self.shard().replicas.call(READ, call).await.map_err(unread)?.into_inner();
-        Ok(resumed(reply, self.asked_s))
+        Ok(resumed(reply, self.asked_s, &self.shard().epoch))
     }
 
     /// Reads the next messages of a session, which has all up to `after`.
@@ -137,7 +137,7 @@ impl Shard {
                 Ok(reply) => {
                     let v1::RetainedReply { messages, next, .. } = reply.into_inner();
                     let messages = messages.into_iter().filter_map(|retained| {
-                        Some((Position(retained.position), Arc::new(decode(retained.message)?)))
+                        Some((Position(retained.position), Arc::new(self.epoch.decode(retained.message)?)))
                     });
                     return RetainedPage { filter, messages: messages.collect(), next: next.parse().ok() };
                 }
@@ -158,7 +158,13 @@ impl Shard {
         let decoded = page.messages.into_iter().filter_map(|stored| {
             let queues: Vec<Position> = stored.queues.iter().copied().map(Position).collect();
             let v1::StoredMessage { position, publisher, message, is_retained, .. } = stored;
-            Some((Position(position), Position(publisher), queues, Arc::new(decode(message)?), is_retained))
+            Some((
+                Position(position),
+                Position(publisher),
+                queues,
+                Arc::new(self.epoch.decode(message)?),
+                is_retained,
+            ))
         });
         let decoded: Vec<_> = decoded.collect();
         let messages = decoded.iter().map(|(position, publisher, queues, message, is_retained)| {
@@ -173,7 +179,7 @@ impl Shard {
 }
 
 /// Whatever of it makes no sense is left out: the rest is still the client's.
-fn resumed(mut reply: v1::ResumeReply, expiry_s: u32) -> Resumed {
+fn resumed(mut reply: v1::ResumeReply, expiry_s: u32, epoch: &ClusterEpoch) -> Resumed {
     // What is sent again comes in the order of the messages. The log was told of QoS 1 last, at the end of the connection.
     reply.exchanges.sort_by_key(|exchange| exchange.message.as_ref().map(|message| message.position));
     let subscribed = |subscription: v1::resume_reply::Subscription| {
@@ -192,7 +198,8 @@ fn resumed(mut reply: v1::ResumeReply, expiry_s: u32) -> Resumed {
     let sent_positions = sent_positions.collect();
     let in_flight = reply.exchanges.into_iter().filter_map(|exchange| {
         let qos = if exchange.is_at_least_once { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
-        let stage = exchange.message.map_or(Some(Stage::Released), |message| sent(message, qos, &by_queue));
+        let stage =
+            exchange.message.map_or(Some(Stage::Released), |message| sent(message, qos, &by_queue, epoch));
         Some(InFlight { packet_id: packet_id(exchange.packet_id)?, stage: stage? })
     });
     let kept = KeptSession {
@@ -215,8 +222,13 @@ fn resumed(mut reply: v1::ResumeReply, expiry_s: u32) -> Resumed {
 }
 
 /// A message that was sent with this QoS, and is to be sent again with it, whatever the client subscribes to by now.
-fn sent(stored: v1::StoredMessage, qos: QoS, by_queue: &BTreeMap<u64, SubscriptionTerms>) -> Option<Stage> {
-    let (message, is_retained) = (Arc::new(decode(stored.message)?), stored.is_retained);
+fn sent(
+    stored: v1::StoredMessage,
+    qos: QoS,
+    by_queue: &BTreeMap<u64, SubscriptionTerms>,
+    epoch: &ClusterEpoch,
+) -> Option<Stage> {
+    let (message, is_retained) = (Arc::new(epoch.decode(stored.message)?), stored.is_retained);
     let mut all = stored.queues.iter().filter_map(|queue| by_queue.get(queue).copied());
     let mut terms = all.next().unwrap_or_default();
     terms.options.qos = qos;

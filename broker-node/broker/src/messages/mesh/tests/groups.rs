@@ -18,7 +18,13 @@ impl Inbound for Refused {
 
 /// A node that has heard of a member on each of these.
 fn with_members_on(listed: &[Listed]) -> (Mesh, Vec<Arc<Peer>>) {
-    let mesh = Mesh::new(NodeId(1), Strategy::RoundRobin, QUEUE_BYTES_MAX, Arc::new(Metrics::new()));
+    let mesh = Mesh::new(
+        NodeId(1),
+        Strategy::RoundRobin,
+        QUEUE_BYTES_MAX,
+        ClusterEpoch::default(),
+        Arc::new(Metrics::new()),
+    );
     let peers = mesh.update(&Refused::default(), &mut listed.iter());
     let mut theirs = OwnInterest::new(HashKeys::from([1, 2, 3, 4]));
     let filter = "$share/workers/jobs/#".parse().expect("a filter");

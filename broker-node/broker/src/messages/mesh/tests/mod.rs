@@ -51,7 +51,13 @@ struct Side {
 
 impl Side {
     fn new(own: u64, other: u64) -> Side {
-        let mesh = Mesh::new(NodeId(own), Strategy::RoundRobin, QUEUE_BYTES_MAX, Arc::new(Metrics::new()));
+        let mesh = Mesh::new(
+            NodeId(own),
+            Strategy::RoundRobin,
+            QUEUE_BYTES_MAX,
+            ClusterEpoch::default(),
+            Arc::new(Metrics::new()),
+        );
         let listed = listed(other);
         let clients = Clients::default();
         let peer = mesh.update(&clients, &mut [&listed].into_iter()).pop().expect("it is new");

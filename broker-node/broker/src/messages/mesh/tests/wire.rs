@@ -54,7 +54,7 @@ fn written(items: &[Item]) -> Bytes {
     let mut writer = Writer::default();
     for item in items {
         match item {
-            Item::Publish(publish) => writer.put_message(publish),
+            Item::Publish(publish) => writer.put_message(publish, &ClusterEpoch::default()),
             Item::Notice(notice) => writer.put_notice(notice),
             Item::Settled { offer, is_taken } => writer.put_settled(*offer, *is_taken),
         }
@@ -75,7 +75,7 @@ fn shown(item: &Item) -> String {
 proptest! {
     #[test]
     fn items_survive(items in vec(item(), 0..10)) {
-        let read: Result<Vec<Item>, Fault> = Reader::new(written(&items), clock::now()).collect();
+        let read: Result<Vec<Item>, Fault> = Reader::new(written(&items), clock::now(), &ClusterEpoch::default()).collect();
         let read = read.expect("they are whole");
         prop_assert_eq!(Vec::from_iter(read.iter().map(shown)), Vec::from_iter(items.iter().map(shown)));
     }
@@ -93,7 +93,7 @@ proptest! {
             changes.iter().for_each(|(at, byte)| bytes[at.index(length)] = *byte);
             bytes.truncate(end.index(bytes.len()) + 1);
         }
-        let read = Reader::new(bytes.freeze(), clock::now()).take_while(Result::is_ok).count();
+        let read = Reader::new(bytes.freeze(), clock::now(), &ClusterEpoch::default()).take_while(Result::is_ok).count();
         prop_assert!(read <= length);
     }
 }
