@@ -23,8 +23,9 @@
 //! | the data of a replica is gone | it joins anew by a snapshot while changes go on | `disks::a_wiped_replica_…` |
 //! | a program is older than what its cluster uses | it is kept out, and nothing else changes | `released::…` |
 //! | nothing at all | those that have nothing to do sleep | `quiet::…` |
-//! | a wall clock is wrong | monotonic clocks decide leases | unit tests of `revoq_lease::Freshness`; the processes of one machine share its clock |
+//! | a wall clock is wrong | nothing is pruned or expires early, and revocations go through; monotonic clocks decide leases | `clocks::…`, unit tests of `revoq_lease::Freshness` |
 
+mod clocks;
 mod crash;
 mod cut_off;
 mod disks;

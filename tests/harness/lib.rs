@@ -7,6 +7,7 @@ pub mod credential;
 pub mod daemon;
 pub mod disk;
 pub mod external;
+pub mod faketime;
 pub mod fleet;
 pub mod history;
 pub mod hosts;

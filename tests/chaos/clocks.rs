@@ -1,0 +1,257 @@
+//! One wrong wall clock causes no irreversible step, and blocks no revocation.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use revoq_mqtt::{Connect, Packet, PacketId, PublishProperties, QoS, Version, Will};
+use revoq_proto::v1::{self, FenceState, Transition};
+use revoq_tests::faketime::FakeClock;
+use revoq_tests::wait::now_ms;
+use revoq_tests::{Client, Device, Fleet, Host, Plan, Released, access, mqtt, until};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const HOUR_S: u32 = 3_600;
+const DAY_S: i64 = 86_400;
+/// Longer than a 7-day certificate and the 30 days for which its denial outlives it.
+const JUMP_S: i64 = 40 * DAY_S;
+/// The last release without cluster time.
+const BEFORE_CLUSTER_TIME: &str = "17c233c";
+
+/// With a lease that a busy machine does not let lapse.
+fn plan(replicas: usize) -> Plan {
+    Plan { replicas, brokers: 1, settings: vec![("sessions", "replicated")], ..Plan::default() }
+}
+
+/// State that a jump of 40 days would destroy: a denial, a persistent session, a queued and a retained message.
+struct Perishables {
+    revoked: Device,
+    device: Device,
+}
+
+impl Perishables {
+    async fn create(fleet: &Fleet) -> Result<Perishables> {
+        let revoked = fleet.issue_for("revoked", 7 * DAY_S.unsigned_abs() * 1_000).await?;
+        fleet.change(0, Transition::Revoke, revoked.selector()).await?;
+        let perishables = Perishables { revoked, device: fleet.issue("device").await? };
+        perishables.store_messages(fleet).await?;
+        Ok(perishables)
+    }
+
+    async fn store_messages(&self, fleet: &Fleet) -> Result<()> {
+        let mut offline = connect(fleet, &self.device, persistent("offline", HOUR_S)?).await?;
+        offline.subscribe("queued").await?;
+        drop(offline);
+        let mut publisher = connect(fleet, &self.device, persistent("publisher", 0)?).await?;
+        for topic in ["queued", "retained"] {
+            let mut packet = mqtt::message(topic, topic, PacketId::new(1))?;
+            if let Packet::Publish(publish) = &mut packet {
+                (publish.retain, publish.properties.expiry_s) = (topic == "retained", Some(HOUR_S));
+            }
+            publisher.send(&packet).await?;
+            ensure!(matches!(publisher.receive().await?, Packet::PubAck(_)));
+        }
+        Ok(())
+    }
+
+    async fn expect_intact(&self, fleet: &Fleet) -> Result<()> {
+        expect_expiry_to_run(fleet, &self.device).await?;
+        let mut client = connect(fleet, &self.device, persistent("offline", HOUR_S)?).await?;
+        ensure!(client.is_session_present(), "the persistent session has expired");
+        ensure!(client.next_message().await.context("the queued message")?.payload == "queued");
+        client.subscribe("retained").await?;
+        ensure!(client.next_message().await.context("the retained message")?.payload == "retained");
+        ensure!(fleet.try_connect(0, &self.revoked, "revoked").await?.is_err(), "the denial was pruned");
+        Ok(())
+    }
+}
+
+fn persistent(client_id: &str, expiry_s: u32) -> Result<Connect> {
+    let mut connect = Connect::new(Version::V5, client_id.parse()?);
+    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(expiry_s));
+    Ok(connect)
+}
+
+/// Retries: when its replica's clock jumps, a broker node suspects a pause, and accepts nobody until its next lease.
+async fn connect(fleet: &Fleet, device: &Device, connect: Connect) -> Result<Client> {
+    until("the client is accepted", WITHIN, || async {
+        Ok(Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect.clone()).await?.ok())
+    })
+    .await
+}
+
+/// Waits for a will that the end of a one-second session triggers. By then the log has expired all that it considers due.
+async fn expect_expiry_to_run(fleet: &Fleet, device: &Device) -> Result<()> {
+    let mut observer = connect(fleet, device, persistent("observer", 0)?).await?;
+    observer.subscribe("will").await?;
+    let (topic, payload, properties) = ("will".parse()?, "gone".into(), PublishProperties::default());
+    let will = Will { qos: QoS::AtLeastOnce, retain: false, topic, payload, delay_s: HOUR_S, properties };
+    drop(connect(fleet, device, Connect { will: Some(will), ..persistent("brief", 1)? }).await?);
+    ensure!(observer.next_message().await.context("the will")?.payload == "gone");
+    Ok(())
+}
+
+/// Issues a certificate through replica `n`, which must be valid now, and revokes it there with confirmation.
+async fn issue_and_revoke_through(fleet: &Fleet, n: usize, name: &str) -> Result<()> {
+    let device = access::issue(fleet.channel(n)?, "default", access::AUTHORITY, name).await?;
+    let client = connect(fleet, &device, persistent(name, 0)?).await?;
+    let fence = fleet.change(n, Transition::Revoke, device.selector()).await?;
+    ensure!(fence.nodes.iter().all(|node| node.state() == FenceState::Confirmed), "{fence:?}");
+    client.ended().await?;
+    Ok(())
+}
+
+/// Waits until the metric of replica `n` shows this skew, to the minute.
+async fn wait_for_skew(fleet: &Fleet, n: usize, seconds: i64) -> Result<()> {
+    until(&format!("a skew of {seconds} s"), WITHIN, || async {
+        let skew = fleet.replica_metric(n, "revoq_control_clock_skew_seconds").await?;
+        Ok(((skew - seconds as f64).abs() < 60.0).then_some(()))
+    })
+    .await
+}
+
+async fn wait_for_warning(fleet: &Fleet, n: usize, text: &str) -> Result<()> {
+    until(&format!("cluster status warns of `{text}`"), WITHIN, || async {
+        Ok(fleet.status(n).await?.warnings.iter().any(|warning| warning.contains(text)).then_some(()))
+    })
+    .await
+}
+
+/// Moves the clock of the only replica, and confirms the jump.
+async fn move_cluster_time(fleet: &Fleet, clock: &FakeClock, (from, to): (i64, i64)) -> Result<()> {
+    clock.set(to)?;
+    wait_for_skew(fleet, 0, to - from).await?;
+    fleet.revoqctl_ok(&["cluster", "accept-clock"]).await?;
+    wait_for_skew(fleet, 0, 0).await?;
+    until("the broker node follows cluster time", WITHIN, || async {
+        let skew = fleet.metric(0, "revoq_broker_clock_skew_seconds", "").await?;
+        Ok(((skew - to.abs() as f64).abs() < 60.0).then_some(()))
+    })
+    .await
+}
+
+async fn single_replica() -> Result<(Fleet, FakeClock)> {
+    let fleet = Fleet::start(plan(1)).await?;
+    let clock = FakeClock::new(&fleet, 0)?;
+    until("the time is stored", WITHIN, || async {
+        Ok(fleet.data(0).join("clock.toml").exists().then_some(()))
+    })
+    .await?;
+    clock.restart(&fleet, 0).await?;
+    Ok((fleet, clock))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_40_days_ahead_destroys_nothing() -> Result<()> {
+    let fleet = Fleet::start(plan(3)).await?;
+    let perishables = Perishables::create(&fleet).await?;
+    let leader = fleet.leader().await?;
+    let follower = (leader + 1) % 3;
+    let clock = FakeClock::new(&fleet, follower)?;
+    clock.set(JUMP_S)?;
+    // Without a checkpoint only the other replicas can tell it the time.
+    std::fs::remove_file(fleet.data(follower).join("clock.toml")).ok();
+    clock.restart(&fleet, follower).await?;
+    issue_and_revoke_through(&fleet, follower, "pump").await?;
+    perishables.expect_intact(&fleet).await?;
+
+    wait_for_skew(&fleet, follower, JUMP_S).await?;
+    wait_for_skew(&fleet, leader, 0).await?;
+    wait_for_warning(&fleet, leader, "ahead of cluster time").await?;
+    let warnings = || fleet.replica_process(follower).log().matches("ahead of cluster time").count();
+    until("a warning is logged", WITHIN, || async { Ok((warnings() == 1).then_some(())) }).await?;
+    let refused = fleet.revoqctl(&["cluster", "accept-clock"]).await?;
+    ensure!(refused.code != 0 && refused.err.contains("majority"), "{refused:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_40_days_ahead_or_behind_destroys_nothing() -> Result<()> {
+    let fleet = Fleet::start(plan(3)).await?;
+    let mut clocks = Vec::new();
+    for n in 0..3 {
+        clocks.push(FakeClock::new(&fleet, n)?);
+        clocks[n].restart(&fleet, n).await?;
+    }
+    let of_messages =
+        until("the log has a leader", WITHIN, || async { Ok(fleet.messages_leader().await) }).await?;
+    // Deadlines that are set while a clock is behind must not pass when it is corrected.
+    clocks[of_messages].set(-JUMP_S)?;
+    wait_for_skew(&fleet, of_messages, -JUMP_S).await?;
+    let perishables = Perishables::create(&fleet).await?;
+    for (round, leader) in [of_messages, fleet.leader().await?].into_iter().enumerate() {
+        clocks[leader].set(JUMP_S)?;
+        wait_for_skew(&fleet, leader, JUMP_S).await?;
+        issue_and_revoke_through(&fleet, leader, &format!("pump-{round}")).await?;
+        expect_expiry_to_run(&fleet, &perishables.device).await?;
+        clocks[leader].set(0)?;
+        wait_for_skew(&fleet, leader, 0).await?;
+    }
+    perishables.expect_intact(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_replica_that_jumps_destroys_nothing_even_after_a_restart() -> Result<()> {
+    let (fleet, clock) = single_replica().await?;
+    let perishables = Perishables::create(&fleet).await?;
+    for (name, jump) in [("behind", -JUMP_S), ("ahead", JUMP_S)] {
+        clock.set(jump)?;
+        wait_for_skew(&fleet, 0, jump).await?;
+        issue_and_revoke_through(&fleet, 0, name).await?;
+    }
+    expect_expiry_to_run(&fleet, &perishables.device).await?;
+    clock.restart(&fleet, 0).await?;
+    issue_and_revoke_through(&fleet, 0, "restarted").await?;
+    wait_for_warning(&fleet, 0, "revoqctl cluster accept-clock").await?;
+    let dry = fleet.revoqctl_ok(&["cluster", "accept-clock", "--dry-run"]).await?;
+    ensure!(dry.contains("would move"), "{dry}");
+    perishables.expect_intact(&fleet).await?;
+    ensure!(fleet.status(0).await?.denied == 4);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_time_that_was_committed_does_not_wedge_the_log() -> Result<()> {
+    let (fleet, clock) = single_replica().await?;
+    let Perishables { device, .. } = Perishables::create(&fleet).await?;
+    move_cluster_time(&fleet, &clock, (0, JUMP_S)).await?;
+    expect_expiry_to_run(&fleet, &device).await?;
+    let client = connect(&fleet, &device, persistent("offline", HOUR_S)?).await?;
+    ensure!(!client.is_session_present(), "a confirmed jump expires sessions");
+    drop(client);
+
+    move_cluster_time(&fleet, &clock, (JUMP_S, 0)).await?;
+    expect_expiry_to_run(&fleet, &device).await?;
+    issue_and_revoke_through(&fleet, 0, "pump").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -> Result<()> {
+    let (fleet, clock) = single_replica().await?;
+    let (device, revoked) = (fleet.issue("device").await?, fleet.issue("revoked").await?);
+    fleet.change(0, Transition::Revoke, revoked.selector()).await?;
+    // Broker nodes read their clock without libc, so libfaketime moves the rest of the cluster instead.
+    move_cluster_time(&fleet, &clock, (0, DAY_S)).await?;
+    let perishables = Perishables { revoked, device };
+    perishables.store_messages(&fleet).await?;
+    perishables.expect_intact(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_of_the_previous_release_outvote_a_wrong_clock() -> Result<()> {
+    let Some(released) = Released::unpack(BEFORE_CLUSTER_TIME)? else { return Ok(()) };
+    let mut programs: Vec<_> = (0..2).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
+    programs.push((Host::Broker(0), released.path("revoq-broker")));
+    let fleet = Fleet::start(Plan { programs, ..plan(3) }).await?;
+    let perishables = Perishables::create(&fleet).await?;
+    let clock = FakeClock::new(&fleet, 2)?;
+    clock.set(JUMP_S)?;
+    std::fs::remove_file(fleet.data(2).join("clock.toml")).ok();
+    clock.restart(&fleet, 2).await?;
+    wait_for_skew(&fleet, 2, JUMP_S).await?;
+
+    let request = v1::CreateJoinTokenRequest { kind: v1::NodeKind::Broker.into(), uses: 1, ttl_ms: 1_000 };
+    let token = v1::cluster_client::ClusterClient::new(fleet.channel(2)?).create_join_token(request).await?;
+    ensure!(token.into_inner().expires_ms < now_ms()? + 60_000, "issued by the wrong clock");
+    issue_and_revoke_through(&fleet, 2, "pump").await?;
+    perishables.expect_intact(&fleet).await
+}

@@ -1,0 +1,49 @@
+//! Wrong wall clocks for real processes, through libfaketime.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use crate::fleet::Fleet;
+
+/// The wall clock of one replica, which a test can set while the replica runs. Its monotonic clocks stay true.
+pub struct FakeClock {
+    file: PathBuf,
+}
+
+impl FakeClock {
+    /// A correct clock for replica `n`. It takes effect with [`FakeClock::restart`].
+    pub fn new(fleet: &Fleet, n: usize) -> Result<FakeClock> {
+        let clock = FakeClock { file: fleet.folder().join(format!("faketime-{n}")) };
+        clock.set(0)?;
+        Ok(clock)
+    }
+
+    /// Kills replica `n`, and starts it with this clock.
+    pub async fn restart(&self, fleet: &Fleet, n: usize) -> Result<()> {
+        let library = library()?;
+        let variables = [
+            ("LD_PRELOAD", library.to_str().context("a path")?),
+            ("FAKETIME_TIMESTAMP_FILE", self.file.to_str().context("a path")?),
+            ("FAKETIME_CACHE_DURATION", "1"),
+            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+            ("FAKETIME_DISABLE_SHM", "1"),
+        ];
+        fleet.replica_process(n).kill().await?;
+        fleet.start_replica_with(n, &variables).await?;
+        fleet.wait_ready().await
+    }
+
+    /// Puts the clock this many seconds ahead of the true time. The process notices within about two seconds.
+    pub fn set(&self, seconds: i64) -> Result<()> {
+        let new = self.file.with_extension("new");
+        std::fs::write(&new, format!("{seconds:+}\n"))?;
+        Ok(std::fs::rename(new, &self.file)?)
+    }
+}
+
+fn library() -> Result<PathBuf> {
+    let directories = std::fs::read_dir("/usr/lib")?.flatten();
+    let mut candidates = directories.map(|directory| directory.path().join("faketime/libfaketimeMT.so.1"));
+    candidates.find(|path| path.is_file()).context("install the package libfaketime")
+}
