@@ -12,6 +12,9 @@ tests:
       - {series: 'revoq_control_ready{instance="b"}', values: 1x40}
       - {series: 'revoq_control_ready{instance="c"}', values: 0x4 1x36}
       - {series: 'revoq_control_differing_replicas{instance="a"}', values: 0x40}
+      # A clock within the tolerance, and one that NTP corrects within a minute.
+      - {series: 'revoq_control_clock_skew_seconds{instance="a"}', values: 1.5x40}
+      - {series: 'revoq_broker_clock_skew_seconds{instance="m"}', values: 30x4 0x36}
       # A hundred changes a second. What is scraped some seconds earlier is not behind.
       - {series: 'revoq_control_committed_revision{instance="a"}', values: 1000+1500x40}
       - {series: 'revoq_control_applied_revision{instance="a"}', values: 1000+1500x40}
@@ -44,6 +47,8 @@ tests:
       - {series: 'revoq_control_committed_revision{instance="a"}', values: 8x80}
       - {series: 'revoq_control_applied_revision{instance="a"}', values: 8x80}
       - {series: 'revoq_control_applied_revision{instance="c"}', values: 7x80}
+      - {series: 'revoq_control_clock_skew_seconds{instance="a"}', values: -3600x80}
+      - {series: 'revoq_broker_clock_skew_seconds{instance="m"}', values: 3600x80}
       - {series: 'revoq_broker_view_revision{instance="m"}', values: 7x80}
       - {series: 'revoq_broker_ready{instance="m"}', values: 0x80}
       - {series: 'revoq_broker_mesh_links{instance="m"}', values: 0x80}
@@ -69,6 +74,8 @@ tests:
           - {labels: '{alertname="RevoqHasNoMajority", severity="critical"}', value: 1}
           - {labels: '{alertname="RevoqReplicaIsMissing", severity="warning", instance="b"}', value: 1}
           - {labels: '{alertname="RevoqReplicaIsBehind", severity="warning", instance="c"}', value: 1}
+          - {labels: '{alertname="RevoqClockIsSkewed", severity="warning", instance="a"}', value: 1}
+          - {labels: '{alertname="RevoqClockIsSkewed", severity="warning", instance="m"}', value: 1}
           - {labels: '{alertname="RevoqBrokerNodeIsNotReady", severity="warning", instance="m"}', value: 1}
           - {labels: '{alertname="RevoqBrokerNodeIsNotReady", severity="warning", instance="o"}', value: 1}
           - {labels: '{alertname="RevoqBrokerNodeIsBehind", severity="critical", instance="m"}', value: 1}

@@ -40,6 +40,15 @@ groups:
           description: "Check its disk latency, its CPU load and its network connection to the leader."
           runbook: docs/operations/monitoring.md#revoqreplicaisbehind
 
+      - alert: RevoqClockIsSkewed
+        expr: abs(revoq_control_clock_skew_seconds) > 2 or revoq_broker_clock_skew_seconds > 2
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} disagrees with cluster time."
+          description: "Correct the clock, and check NTP. If the clock of a single replica is right, run `revoqctl cluster accept-clock`."
+          runbook: docs/operations/monitoring.md#revoqclockisskewed
+
       - alert: RevoqBrokerNodeIsNotReady
         expr: up{job="revoq-broker"} == 0 or revoq_broker_ready == 0
         for: 2m
