@@ -45,11 +45,13 @@ pub enum Feature {
     /// Broker nodes evaluate whole authority paths and honour the pruning horizon. Serial numbers and keys can be revoked,
     /// and audit entries carry structured records.
     DurableRevocation,
+    /// The setting `message_access` can be `withhold`.
+    WithheldPayloads,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 13] = [
+    pub const ALL: [Feature; 14] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -63,6 +65,7 @@ impl Feature {
         Feature::Restore,
         Feature::Access,
         Feature::DurableRevocation,
+        Feature::WithheldPayloads,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -81,6 +84,7 @@ impl Feature {
             Feature::Restore => "restore",
             Feature::Access => "access",
             Feature::DurableRevocation => "durable-revocation",
+            Feature::WithheldPayloads => "withheld-payloads",
         }
     }
 }
@@ -128,6 +132,7 @@ impl Operation {
                 administrator.tenant.as_ref().map(|_| Feature::TenantAdministrators)
             }
             Operation::SetSetting { key, .. } => settings::feature(key),
+            Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),
             Operation::AddToken { .. } | Operation::Transition { selector: Selector::Token(_), .. } => {
                 Some(Feature::Login)
             }

@@ -19,6 +19,7 @@ mod admission;
 pub mod apply;
 pub mod audit;
 mod authority_path;
+pub mod cluster_time;
 mod codec;
 pub mod command;
 mod device_name;

@@ -10,6 +10,7 @@ mod authorities;
 mod backup;
 mod certificates;
 mod client_request;
+mod clock;
 mod cluster;
 mod details;
 mod devices;
@@ -24,6 +25,7 @@ mod once;
 pub(crate) mod pages;
 mod passwords;
 mod policies;
+mod repeats;
 mod resize;
 mod restore;
 mod retained;
@@ -65,8 +67,8 @@ pub(crate) use kept::{KeptSession, NamedSession, Place, SoughtSessions};
 pub(crate) use nodes::{NodeShare, Shares};
 pub(crate) use pages::{Part, PartOf};
 pub(crate) use passwords::new_verifier;
-pub(crate) use policies::ListedPolicy;
-pub(crate) use retained::RetainedPage;
+pub(crate) use policies::{ListedPolicy, PolicyChange};
+pub(crate) use retained::{RetainedMessage, RetainedPage};
 pub(crate) use rights::{Client, ClientStatement};
 pub(crate) use seen::Seen;
 pub(crate) use serials::Asked;
@@ -146,7 +148,7 @@ impl Operations {
         permit: Permit<'_>,
         operation: Operation,
     ) -> Result<Applied, Error> {
-        let command = Command::new(permit.caller().to_string(), self.now(), operation);
+        let command = Command::new(permit.caller().to_string(), self.plane.clock.stamp(), operation);
         Ok(revoq_credentials::apply(reader, Revision(reader.applied() + 1), &command)?)
     }
 

@@ -1,7 +1,11 @@
 //! What stands open, for people: with the command that closes it.
 
+use std::collections::BTreeSet;
+
 use revoq_credentials::limits::PAGE_SIZE_MAX;
-use revoq_credentials::{Anonymous, ClientCertificate, Drained, Settings, TenantName, query};
+use revoq_credentials::{
+    Anonymous, ClientCertificate, Drained, Policy, RevocationReason, Settings, TenantName, Transition, query,
+};
 use revoq_rows::{ReadError, Reader};
 
 /// Tenants that a warning names, and drained nodes that are named.
@@ -20,6 +24,30 @@ pub(super) fn of(settings: &Settings) -> Vec<String> {
     vec![format!(
         "client_certificate is {client_certificate}, so {open}: to end that, `revoqctl setting set anonymous refuse`"
     )]
+}
+
+/// X.509 lets a CA lift a `certificateHold`, so callers expect it to be temporary.
+pub(super) fn of_transition(transition: Transition) -> Option<String> {
+    (transition == Transition::Revoke(RevocationReason::CertificateHold)).then(|| {
+        "a revocation is permanent, even with reason certificateHold; for a temporary hold use `suspend` (state \
+         `suspended`), which `reactivate` undoes"
+            .to_owned()
+    })
+}
+
+/// Once a policy is attached, clients may do only what a policy allows, and that includes connecting.
+pub(super) fn of_policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<String>, ReadError> {
+    let mut policies = query::policies(reader, tenant)?;
+    let attached: BTreeSet<_> =
+        query::attachments(reader, tenant, None)?.into_iter().map(|(_, name)| name).collect();
+    let consequence = if attached.is_empty() {
+        format!("no policy of tenant {tenant} allows `connect`, so attaching one will refuse every client")
+    } else {
+        policies.retain(|policy| attached.contains(&policy.name));
+        format!("no policy in force in tenant {tenant} allows `connect`, so every client is refused")
+    };
+    let locks_out = !policies.is_empty() && !policies.iter().any(Policy::allows_connect);
+    Ok(locks_out.then(|| format!("{consequence}; add the line `allow connect`")))
 }
 
 /// Of drained broker nodes that are gone: nobody would look for the reason when they come back. The first

@@ -1,8 +1,11 @@
 //! The REST API, as curl sees it.
 
 mod description;
+mod dry_runs;
 mod making;
+mod policy_warnings;
 mod reading;
+mod repeats;
 
 use std::path::Path;
 
