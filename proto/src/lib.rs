@@ -56,5 +56,10 @@ pub const NO_LINK_TO_MAX: usize = 64;
 /// that asked for "from now on" can go on at another replica before it has seen any event.
 pub const WATCH_REVISION: &str = "revoq-revision";
 
+/// Request metadata that limits a call to one tenant. The response carries the same key with the tenant that the call
+/// was limited to, whether requested or because the caller is bound to it. Replicas without the feature `tenant-scope`
+/// ignore the key and do not return it.
+pub const TENANT_SCOPE: &str = "revoq-tenant";
+
 /// The DNS name in each replica's certificate: clients know replicas by address and check this name.
 pub const SERVER_NAME: &str = "control-plane.revoq";

@@ -1,12 +1,13 @@
 //! Clients that were refused lately: for the operator who looks for a device, and for the log.
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
 use parking_lot::Mutex;
 use revoq_credentials::{DeviceName, Millis, TenantName};
 
-/// Refusals that are remembered; the oldest are forgotten first.
+/// Refusals kept in memory. Beyond that, the tenant with the most loses its oldest, so no tenant can displace another.
 const REMEMBERED_MAX: usize = 1_000;
 /// Each cause of an address is told in the log once in this time, milliseconds.
 const QUIET_MS: u64 = 60_000;
@@ -36,20 +37,41 @@ impl Refusal {
 /// The last refusals.
 #[derive(Default)]
 pub(crate) struct Refusals {
-    last: Mutex<VecDeque<Refusal>>,
+    recent: Mutex<Recent>,
     told: Mutex<HashMap<(IpAddr, String), u64>>,
+}
+
+#[derive(Default)]
+struct Recent {
+    /// Numbered in order of arrival, oldest first; no queue is empty. `None` holds clients of no known tenant.
+    by_tenant: HashMap<Option<TenantName>, VecDeque<(u64, Refusal)>>,
+    total: u64,
+}
+
+impl Recent {
+    fn push(&mut self, refusal: Refusal) {
+        let tenant = refusal.device.as_ref().map(|(tenant, _)| tenant.clone());
+        self.total += 1;
+        self.by_tenant.entry(tenant).or_default().push_back((self.total, refusal));
+        if self.total > REMEMBERED_MAX as u64 {
+            self.evict();
+        }
+    }
+
+    fn evict(&mut self) {
+        let queues = self.by_tenant.values_mut();
+        let longest =
+            queues.max_by_key(|queue| (queue.len(), Reverse(queue.front().map(|(number, _)| *number))));
+        longest.and_then(VecDeque::pop_front);
+        self.by_tenant.retain(|_, queue| !queue.is_empty());
+    }
 }
 
 impl Refusals {
     /// Remembers one: true if the log is to tell of it. `now` is of the boot clock; of `network` each cause is told once.
     pub(crate) fn note(&self, refusal: Refusal, network: IpAddr, now: u64) -> bool {
         let cause = refusal.cause.split(';').next().unwrap_or_default().to_owned();
-        let mut last = self.last.lock();
-        if last.len() == REMEMBERED_MAX {
-            last.pop_front();
-        }
-        last.push_back(refusal);
-        drop(last);
+        self.recent.lock().push(refusal);
         self.is_news((network, cause), now)
     }
 
@@ -67,9 +89,22 @@ impl Refusals {
         true
     }
 
-    /// The last ones, the newest first.
+    /// The most recent refusals, newest first.
     pub(crate) fn last(&self, count: usize) -> Vec<Refusal> {
-        self.last.lock().iter().rev().take(count).cloned().collect()
+        self.newest(count, |_| true)
+    }
+
+    /// The most recent refusals of one tenant's devices, newest first.
+    pub(crate) fn last_of(&self, tenant: &str, count: usize) -> Vec<Refusal> {
+        self.newest(count, |owner| owner.is_some_and(|owner| owner.as_str() == tenant))
+    }
+
+    fn newest(&self, count: usize, is_wanted: impl Fn(Option<&TenantName>) -> bool) -> Vec<Refusal> {
+        let recent = self.recent.lock();
+        let queues = recent.by_tenant.iter().filter(|(owner, _)| is_wanted(owner.as_ref()));
+        let mut found: Vec<_> = queues.flat_map(|(_, queue)| queue).collect();
+        found.sort_unstable_by_key(|(number, _)| Reverse(*number));
+        found.into_iter().take(count).map(|(_, refusal)| refusal.clone()).collect()
     }
 }
 
@@ -111,6 +146,20 @@ mod tests {
         }
         let times: Vec<_> = refusals.last(2).into_iter().map(|refusal| refusal.time.0).collect();
         assert_eq!(times, [1_999, 1_998]);
+        assert_eq!(refusals.last(usize::MAX).len(), REMEMBERED_MAX);
+    }
+
+    #[test]
+    fn a_flood_in_one_tenant_does_not_displace_another() {
+        let refusals = Refusals::default();
+        for number in 0..3_000 {
+            let tenant = if number < 3 { "quiet" } else { "noisy" };
+            let device = Some((tenant.parse().expect("a name"), "pump".parse().expect("a name")));
+            refusals.note(Refusal { device, ..refusal(number, "x") }, Ipv4Addr::LOCALHOST.into(), 1);
+        }
+        let times = |found: Vec<Refusal>| found.iter().map(|one| one.time.0).collect::<Vec<_>>();
+        assert_eq!(times(refusals.last_of("quiet", 20)), [2, 1, 0]);
+        assert_eq!(times(refusals.last(3)), [2_999, 2_998, 2_997]);
         assert_eq!(refusals.last(usize::MAX).len(), REMEMBERED_MAX);
     }
 }

@@ -24,14 +24,14 @@ pub(super) async fn answer(
     query: SessionsQuery,
     out: mpsc::Sender<v1::BrokerMessage>,
 ) {
+    let filter = query.filter.as_ref().and_then(|filter| filter.filter.as_ref());
     if query.action() == Action::Refused {
-        let refusals = refusals(&governed, usize::try_from(query.limit).unwrap_or(usize::MAX));
+        let refusals = refusals(&governed, filter, usize::try_from(query.limit).unwrap_or(usize::MAX));
         let reply = SessionsReply { query: query.query, refusals, ..SessionsReply::default() };
         // The stream may be gone.
         let _ = out.send(v1::BrokerMessage { message: Some(Message::Sessions(reply)) }).await;
         return;
     }
-    let filter = query.filter.as_ref().and_then(|filter| filter.filter.as_ref());
     let found = find(&governed, filter);
     let waiting = match query.action() {
         Action::Count => count_waiting(&governed, filter),
@@ -67,9 +67,13 @@ pub(super) async fn answer(
 }
 
 /// The last clients that were refused.
-fn refusals(governed: &Governed, count: usize) -> Vec<v1::Refusal> {
-    let last = governed.access.refusals.last(count.min(SESSIONS_MAX)).into_iter();
-    let wire = last.map(|refusal| {
+fn refusals(governed: &Governed, filter: Option<&Filter>, count: usize) -> Vec<v1::Refusal> {
+    let (refusals, count) = (&governed.access.refusals, count.min(SESSIONS_MAX));
+    let last = match filter {
+        Some(Filter::Tenant(tenant)) => refusals.last_of(tenant, count),
+        _ => refusals.last(count),
+    };
+    let wire = last.into_iter().map(|refusal| {
         let (tenant, device) = refusal
             .device
             .map(|(tenant, device)| (tenant.to_string(), device.to_string()))
@@ -156,6 +160,9 @@ fn matches(filter: &Filter, principal: &Principal, client_id: &ClientId) -> bool
             principal.tenant.as_ref() == authority.tenant && authority_of(principal) == authority.name
         }
         Filter::ClientId(wanted) => client_id.as_bytes() == wanted.as_bytes(),
+        Filter::TenantClient(wanted) => {
+            principal.tenant.as_ref() == wanted.tenant && client_id.as_bytes() == wanted.client_id.as_bytes()
+        }
         Filter::WithoutCertificate(wanted) => *wanted && principal.certificate().is_none(),
         Filter::WithoutCredential(wanted) => *wanted && principal.shown().next().is_none(),
     }
