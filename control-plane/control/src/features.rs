@@ -96,6 +96,22 @@ impl Plane {
         )))
     }
 
+    /// Rejects a query that a running node would misread. Unlike [`Plane::expect_known`], it tolerates nodes that are down,
+    /// because a query leaves nothing in the log for them to apply.
+    pub(crate) async fn expect_understood(&self, feature: Feature) -> Result<(), Error> {
+        if self.is_in_use(feature) {
+            return Ok(());
+        }
+        let Known(known) = self.known_features().await;
+        if known.values().all(|names| names.iter().any(|name| name == feature.name())) {
+            return Ok(());
+        }
+        Err(Error::Precondition(format!(
+            "nothing changed: this needs {feature}, which some nodes do not support yet; upgrade every node \
+             (`revoqctl cluster status` shows them)"
+        )))
+    }
+
     /// The replicas, and the brokers that hold a lease, that do not know a feature or do not answer.
     async fn behind(&self, feature: Feature) -> Result<Vec<String>, Error> {
         let known = self.known_features().await;

@@ -32,6 +32,16 @@ pub(crate) struct FenceUpdate {
     pub(crate) complete: bool,
 }
 
+impl FenceUpdate {
+    /// Removes the number of sessions cut, and the time taken to cut them, from which it could be estimated.
+    pub(crate) fn without_counts(mut self) -> FenceUpdate {
+        for node in &mut self.nodes {
+            (node.sessions_cut, node.gate) = (0, Duration::ZERO);
+        }
+        self
+    }
+}
+
 /// How far it has come on one broker node.
 pub(crate) struct FenceNode {
     pub(crate) node: NodeId,

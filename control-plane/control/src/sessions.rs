@@ -10,7 +10,7 @@ use revoq_proto::convert::policies::to_topic_map;
 use revoq_proto::v1;
 use revoq_proto::v1::PeerSessionsReply;
 use revoq_proto::v1::control_message::{Action, SessionsQuery};
-use revoq_proto::v1::session_filter::{Filter, Fingerprints};
+use revoq_proto::v1::session_filter::{Filter, Fingerprints, TenantClient};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::Status;
@@ -38,6 +38,8 @@ pub(crate) enum SessionFilter {
     /// Of clients that showed one of these credentials.
     Credentials(Vec<Fingerprint>),
     ClientId(String),
+    /// Needs [`Feature::TenantScope`](revoq_credentials::Feature::TenantScope).
+    TenantClient(TenantName, String),
     WithoutCertificate,
     /// Of clients that showed nothing.
     WithoutCredential,
@@ -116,10 +118,18 @@ impl Plane {
         (FromBrokers { items, missing }, total)
     }
 
-    /// The last clients that were refused, at most `limit` of each broker node.
-    pub(crate) async fn refused_clients(&self, limit: u32) -> FromBrokers<RefusedClient> {
-        let (replies, missing) = self.ask_brokers(SessionFilter::All, Action::Refused, limit).await;
+    /// The most recently refused clients of one tenant, or of all; at most `limit` per broker node.
+    pub(crate) async fn refused_clients(
+        &self,
+        tenant: Option<&TenantName>,
+        limit: u32,
+    ) -> FromBrokers<RefusedClient> {
+        let filter = tenant.cloned().map_or(SessionFilter::All, SessionFilter::Tenant);
+        let (replies, missing) = self.ask_brokers(filter, Action::Refused, limit).await;
         let refusals = replies.into_iter().flat_map(|reply| reply.refusals);
+        // Broker nodes of earlier releases ignore the filter.
+        let refusals =
+            refusals.filter(|refusal| tenant.is_none_or(|tenant| tenant.as_str() == refusal.tenant));
         FromBrokers { items: refusals.map(RefusedClient::from).collect(), missing }
     }
 
@@ -263,6 +273,9 @@ impl From<SessionFilter> for v1::SessionFilter {
                 Filter::Fingerprints(Fingerprints { fingerprints })
             }
             SessionFilter::ClientId(client_id) => Filter::ClientId(client_id),
+            SessionFilter::TenantClient(tenant, client_id) => {
+                Filter::TenantClient(TenantClient { tenant: tenant.to_string(), client_id })
+            }
             SessionFilter::WithoutCertificate => Filter::WithoutCertificate(true),
             SessionFilter::WithoutCredential => Filter::WithoutCredential(true),
             SessionFilter::TopicMap(tenant, map) => Filter::TopicMap(to_topic_map(&tenant, &map)),

@@ -110,6 +110,7 @@ pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
         | ["certificates", "of", "tenant", name, ..]
         | ["label", _, "of", "tenant", name] => name,
         ["device" | "authority" | "password" | "policy" | "administrator", name, ..]
+        | ["topic", "map", name, ..]
         | ["certificates", "of", "authority", name, ..]
         | ["certificate" | "token", _, "of", "device", name] => name.split_once('/')?.0,
         _ => return None,

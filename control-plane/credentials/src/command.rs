@@ -288,6 +288,23 @@ pub enum Operation {
         #[n(0)]
         name: AdministratorName,
     },
+    /// Adds an administrator whose name must be unique only within its tenant.
+    #[n(43)]
+    AddAdministratorWithin {
+        /// The administrator.
+        #[n(0)]
+        administrator: Administrator,
+    },
+    /// Removes the administrator of this name from one tenant.
+    #[n(44)]
+    RemoveAdministratorWithin {
+        /// `None`: the cluster-wide administrator.
+        #[n(0)]
+        tenant: Option<TenantName>,
+        /// Its name.
+        #[n(1)]
+        name: AdministratorName,
+    },
     /// Replaces the keys of TLS session tickets.
     #[n(13)]
     RotateTicketKeys {
@@ -533,8 +550,12 @@ impl Operation {
             Operation::CreateJoinToken { .. } => "token.create",
             Operation::JoinNode { .. } => "node.join",
             Operation::RemoveNode { .. } => "node.remove",
-            Operation::AddAdministrator { .. } => "administrator.add",
-            Operation::RemoveAdministrator { .. } => "administrator.remove",
+            Operation::AddAdministrator { .. } | Operation::AddAdministratorWithin { .. } => {
+                "administrator.add"
+            }
+            Operation::RemoveAdministrator { .. } | Operation::RemoveAdministratorWithin { .. } => {
+                "administrator.remove"
+            }
             Operation::RotateTicketKeys { .. } => "ticket-keys.rotate",
             Operation::RecordRefusal { action, .. } => action,
             Operation::SetPassword { .. } => "password.set",
@@ -583,10 +604,15 @@ impl Operation {
             Operation::CreateJoinToken { token } => format!("join token for a {}", token.kind),
             Operation::JoinNode { node, .. } => format!("{} {}", node.kind, node.name),
             Operation::RemoveNode { node } | Operation::SetNodeAddress { node, .. } => format!("node {node}"),
-            Operation::AddAdministrator { administrator } => {
+            Operation::AddAdministrator { administrator }
+            | Operation::AddAdministratorWithin { administrator } => {
                 format!("administrator {}", administrator.full_name())
             }
-            Operation::RemoveAdministrator { name } => format!("administrator {name}"),
+            Operation::RemoveAdministrator { name }
+            | Operation::RemoveAdministratorWithin { tenant: None, name } => format!("administrator {name}"),
+            Operation::RemoveAdministratorWithin { tenant: Some(tenant), name } => {
+                format!("administrator {tenant}/{name}")
+            }
             Operation::RotateTicketKeys { .. } => "ticket keys".to_owned(),
             Operation::RecordRefusal { subject, .. } => subject.clone(),
             Operation::SetPassword { password } => password.to_string(),

@@ -42,11 +42,13 @@ pub enum Feature {
     /// Administrators may show a token instead of a certificate, and let browsers in. What came of fences is kept. Requests may
     /// come again, and may depend on what a setting was.
     Access,
+    /// Session queries can name a client id within one tenant, and administrator names are unique per tenant.
+    TenantScope,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 12] = [
+    pub const ALL: [Feature; 13] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -59,6 +61,7 @@ impl Feature {
         Feature::Drain,
         Feature::Restore,
         Feature::Access,
+        Feature::TenantScope,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -76,6 +79,7 @@ impl Feature {
             Feature::Drain => "drain",
             Feature::Restore => "restore",
             Feature::Access => "access",
+            Feature::TenantScope => "tenant-scope",
         }
     }
 }
@@ -121,6 +125,9 @@ impl Operation {
             }
             Operation::AddAdministrator { administrator } => {
                 administrator.tenant.as_ref().map(|_| Feature::TenantAdministrators)
+            }
+            Operation::AddAdministratorWithin { .. } | Operation::RemoveAdministratorWithin { .. } => {
+                Some(Feature::TenantScope)
             }
             Operation::SetSetting { key, .. } => settings::feature(key),
             Operation::AddToken { .. } | Operation::Transition { selector: Selector::Token(_), .. } => {

@@ -36,7 +36,7 @@
 //! | `no` | node | [`Node`](crate::Node) |
 //! | `nf` | fingerprint | node |
 //! | `dr` | name of broker nodes | [`Drained`](crate::Drained) |
-//! | `ad` | administrator | [`Administrator`](crate::Administrator) |
+//! | `ad` | administrator, and its tenant if the name is shared | [`Administrator`](crate::Administrator) |
 //! | `df` | fingerprint | administrator |
 //! | `si` | fingerprint | [`SignIn`](crate::SignIn) |
 //! | `fk` | revision | [`KeptFence`](crate::KeptFence) |
@@ -357,6 +357,11 @@ pub(crate) const ADMINISTRATORS: [u8; 2] = *b"ad";
 
 pub(crate) fn administrator(name: &AdministratorName) -> Vec<u8> {
     Key::of(&ADMINISTRATORS).text(name).end()
+}
+
+/// For an administrator whose name was taken in another tenant. [`administrator`] is a prefix of it.
+pub(crate) fn administrator_within(name: &AdministratorName, tenant: Option<&TenantName>) -> Vec<u8> {
+    Key::of(&ADMINISTRATORS).text(name).text(tenant.map_or("", TenantName::as_str)).end()
 }
 
 pub(crate) fn administrator_fingerprint(fingerprint: &Fingerprint) -> Vec<u8> {

@@ -78,9 +78,10 @@ fn operation(entry: &AuditEntry) -> Option<Operation> {
             let (key, value) = (subject.strip_prefix("setting ")?.to_owned(), Some(after.clone()));
             Operation::SetSetting { key, value: value.filter(|value| !value.is_empty()), before: None }
         }
-        "administrator.add" => Operation::AddAdministrator { administrator: administrator(entry)? },
+        "administrator.add" => Operation::AddAdministratorWithin { administrator: administrator(entry)? },
         "administrator.remove" => {
-            Operation::RemoveAdministrator { name: named_administrator(subject)?.1.parse().ok()? }
+            let (tenant, name) = named_administrator(subject)?;
+            Operation::RemoveAdministratorWithin { tenant, name: name.parse().ok()? }
         }
         // The lost replicas are gone anyway.
         "node.remove" => Operation::RemoveNode { node: NodeId(subject.strip_prefix("node ")?.parse().ok()?) },

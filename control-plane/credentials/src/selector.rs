@@ -127,6 +127,21 @@ pub enum Selector {
     Token(#[n(0)] TokenId),
 }
 
+impl Selector {
+    /// The tenant that it names. Ids, fingerprints and serial numbers name none.
+    pub fn tenant(&self) -> Option<&TenantName> {
+        match self {
+            Selector::Tenant(tenant)
+            | Selector::Device { tenant, .. }
+            | Selector::Label { tenant, .. }
+            | Selector::Authority { tenant, .. }
+            | Selector::IssuedBefore { tenant, .. }
+            | Selector::Password { tenant, .. } => Some(tenant),
+            Selector::Id(_) | Selector::Fingerprint(_) | Selector::Serial { .. } | Selector::Token(_) => None,
+        }
+    }
+}
+
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

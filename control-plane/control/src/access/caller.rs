@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use revoq_credentials::{AdministratorName, NodeId, NodeKind, NodeName, Role, TenantName};
+use revoq_credentials::{Administrator, AdministratorName, NodeId, NodeKind, NodeName, Role, TenantName};
 use tonic::Request;
 
 /// Before the name of a broker node.
@@ -18,6 +18,8 @@ pub(crate) enum Caller {
         role: Role,
         /// The only one that it may see and change; `None`: the whole cluster.
         tenant: Option<TenantName>,
+        /// The tenant that this call asks to be limited to; see [`Caller::scope`].
+        requested: Option<TenantName>,
     },
     Broker {
         node: NodeId,
@@ -25,6 +27,8 @@ pub(crate) enum Caller {
     },
     Replica {
         name: String,
+        /// As for an administrator: a replica's certificate can also be used to administer the cluster.
+        requested: Option<TenantName>,
     },
     /// Not a node yet: it shows a join token.
     Joining {
@@ -36,6 +40,39 @@ pub(crate) enum Caller {
 }
 
 impl Caller {
+    /// The same caller, for a call that asks to be limited to `tenant`.
+    pub(crate) fn limited_to(mut self, tenant: Option<TenantName>) -> Caller {
+        if let Caller::Administrator { requested, .. } | Caller::Replica { requested, .. } = &mut self {
+            *requested = tenant;
+        }
+        self
+    }
+
+    /// The tenant that the call is limited to: the caller's own, or else the requested one. `None`: the whole cluster.
+    pub(crate) fn scope(&self) -> Option<&TenantName> {
+        self.bound_to().or(self.requested())
+    }
+
+    /// The tenant of a request that needs one and names none.
+    pub(crate) fn default_tenant(&self) -> TenantName {
+        self.scope().cloned().unwrap_or_default()
+    }
+
+    /// The tenant that the caller's credential is restricted to.
+    pub(crate) fn bound_to(&self) -> Option<&TenantName> {
+        match self {
+            Caller::Administrator { tenant, .. } => tenant.as_ref(),
+            _ => None,
+        }
+    }
+
+    pub(super) fn requested(&self) -> Option<&TenantName> {
+        match self {
+            Caller::Administrator { requested, .. } | Caller::Replica { requested, .. } => requested.as_ref(),
+            _ => None,
+        }
+    }
+
     /// What it is, for a message.
     pub(crate) fn kind(&self) -> String {
         match self {
@@ -54,6 +91,12 @@ impl Caller {
     }
 }
 
+impl From<Administrator> for Caller {
+    fn from(Administrator { name, role, tenant, .. }: Administrator) -> Caller {
+        Caller::Administrator { name, role, tenant, requested: None }
+    }
+}
+
 /// As in the audit log.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -62,7 +105,7 @@ impl fmt::Display for Caller {
             Caller::Administrator { name, tenant: None, .. } => write!(f, "{name}"),
             Caller::Administrator { name, tenant: Some(tenant), .. } => write!(f, "{tenant}/{name}"),
             Caller::Broker { name, .. } => write!(f, "{BROKER}{name}"),
-            Caller::Replica { name } => write!(f, "replica {name}"),
+            Caller::Replica { name, .. } => write!(f, "replica {name}"),
             Caller::Joining { kind, name } => write!(f, "joining {kind} {name}"),
             Caller::Local => f.write_str("control-plane"),
         }

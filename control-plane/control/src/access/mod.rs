@@ -4,17 +4,19 @@ mod caller;
 mod permission;
 mod refusals;
 mod requirement;
+mod scope;
 mod secrets;
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use revoq_credentials::{AuditEntry, Millis, NodeKind, Role, query};
+use revoq_credentials::{AuditEntry, Millis, NodeKind, Role, TenantName, query};
+use revoq_proto::TENANT_SCOPE;
 use revoq_proto::secret::Secret;
 use revoq_rows::{ReadError, Reader};
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
@@ -31,9 +33,10 @@ use crate::tls::PeerCertificate;
 
 pub(crate) use caller::{Caller, caller, is_broker_node};
 use permission::lacks;
-pub(crate) use permission::{Action, Permit, Reach, has_role};
+pub(crate) use permission::{Action, Permit, has_role};
 use refusals::Refusals;
 use requirement::{Requirement, requirement};
+pub(crate) use scope::{Reach, check_tenant_active};
 pub(crate) use secrets::Browser;
 
 /// A replica whose certificate was made less than this after the newest entry we have applied may have joined
@@ -109,6 +112,7 @@ impl Access {
         };
         if let Some(caller) = caller.map_err(Error::from)? {
             check_restored(&reader, &caller, requirement)?;
+            check_tenant_active(&reader, &caller)?;
             return Ok(caller);
         }
         let founded = query::cluster(&reader).map_err(Error::from)?.is_some();
@@ -143,8 +147,9 @@ impl Access {
     /// Whether an administrator may still listen to a stream that it opened.
     pub(crate) fn recheck(&self, caller: &Caller) -> Result<(), Status> {
         let Caller::Administrator { name, .. } = caller else { return Ok(()) };
-        let row = query::administrator(&self.plane.stale_read()?, name).map_err(Error::from)?;
-        match row {
+        let reader = self.plane.stale_read()?;
+        check_tenant_active(&reader, caller)?;
+        match query::administrator_within(&reader, caller.bound_to(), name).map_err(Error::from)? {
             Some(row) if row.not_after >= self.plane.clock.now() => Ok(()),
             _ => Err(Status::unauthenticated(format!(
                 "the client certificate of \"{name}\" has expired or was removed; {}",
@@ -208,14 +213,14 @@ fn check_restored(reader: &dyn Reader, caller: &Caller, requirement: Requirement
 fn administrator(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<Caller>, ReadError> {
     let row = query::administrator_by_fingerprint(reader, &peer.fingerprint)?;
     let row = row.filter(|row| row.shows.is_none());
-    Ok(row.map(|row| Caller::Administrator { name: row.name, role: row.role, tenant: row.tenant }))
+    Ok(row.map(Caller::from))
 }
 
 fn node(reader: &dyn Reader, peer: &PeerCertificate, kind: NodeKind) -> Result<Option<Caller>, ReadError> {
     let row = query::node_by_fingerprint(reader, &peer.fingerprint)?.filter(|row| row.kind == kind);
     Ok(row.map(|row| match kind {
         NodeKind::Broker => Caller::Broker { node: row.id, name: row.name },
-        NodeKind::Replica => Caller::Replica { name: row.name.to_string() },
+        NodeKind::Replica => Caller::Replica { name: row.name.to_string(), requested: None },
     }))
 }
 
@@ -227,7 +232,7 @@ fn replica(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<Caller>
     }
     let issued = peer.not_before.plus(crate::signer::BACKDATED_MS);
     let may_be_new = newest_entry(reader)? <= issued.plus(JOINING_MS) && !has_joined(reader, peer, issued)?;
-    Ok(may_be_new.then(|| Caller::Replica { name: peer.name.clone() }))
+    Ok(may_be_new.then(|| Caller::Replica { name: peer.name.clone(), requested: None }))
 }
 
 /// When the newest entry that we have applied was made.
@@ -326,12 +331,31 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let peer = request.extensions().get::<PeerInfo>().and_then(|info| info.certificate.clone());
-        match self.access.decide(request.uri().path(), peer.as_deref()) {
+        let caller = self.access.decide(request.uri().path(), peer.as_deref());
+        match caller.and_then(|caller| Ok(caller.limited_to(requested_tenant(request.headers())?))) {
             Ok(caller) => {
+                let scope = caller.scope().and_then(|tenant| HeaderValue::from_str(tenant.as_str()).ok());
                 request.extensions_mut().insert(caller);
-                Box::pin(self.inner.call(request))
+                let response = self.inner.call(request);
+                Box::pin(async move {
+                    let mut response = response.await?;
+                    if let Some(scope) = scope {
+                        response.headers_mut().insert(TENANT_SCOPE, scope);
+                    }
+                    Ok(response)
+                })
             }
             Err(refused) => Box::pin(async move { Ok(refused.into_http()) }),
         }
+    }
+}
+
+/// The tenant that the metadata of a gRPC call limits it to.
+fn requested_tenant(headers: &HeaderMap) -> Result<Option<TenantName>, Error> {
+    let mut values =
+        headers.get_all(TENANT_SCOPE).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
+    match (values.next(), values.next()) {
+        (_, Some(second)) => Err(Error::invalid(TENANT_SCOPE, second, "name only one tenant")),
+        (first, None) => Ok(first.map(|name| name.parse()).transpose()?),
     }
 }

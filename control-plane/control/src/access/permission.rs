@@ -7,7 +7,8 @@ use std::fmt;
 
 use revoq_credentials::{Role, Selector, TenantName};
 
-use super::{Access, Caller};
+use super::scope::{check_requested, required_administrator};
+use super::{Access, Caller, Reach};
 use crate::error::Error;
 
 macro_rules! actions {
@@ -110,17 +111,6 @@ impl fmt::Display for Action {
     }
 }
 
-/// What an operation is about.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Reach<'a> {
-    /// The cluster as a whole.
-    Cluster,
-    /// Something of a tenant.
-    Tenant(&'a TenantName),
-    /// Whatever the caller may see: the operation leaves out the rest, see [`Permit::tenant`].
-    Visible,
-}
-
 /// A caller that may do what it asks for.
 #[derive(Clone, Copy)]
 pub(crate) struct Permit<'a>(&'a Caller);
@@ -130,9 +120,9 @@ impl<'a> Permit<'a> {
         self.0
     }
 
-    /// The only tenant that the caller may see and change; `None`: all.
+    /// The tenant that the call is limited to; `None`: all. See [`Caller::scope`].
     pub(crate) fn tenant(self) -> Option<&'a TenantName> {
-        bound_to(self.0)
+        self.0.scope()
     }
 
     /// For what a node does about itself: which node it is, and that nodes may call this, the door has seen to.
@@ -161,7 +151,7 @@ impl Access {
     ) -> Result<Permit<'a>, Error> {
         let what = format_args!("a transition of {selector}");
         let (role, reach) = match selector {
-            Selector::Tenant(_) => (Role::Administrator, Reach::Cluster),
+            Selector::Tenant(tenant) => (Role::Administrator, Reach::TenantItself(tenant)),
             Selector::Authority { tenant, .. } => (Role::Administrator, Reach::Tenant(tenant)),
             Selector::Device { tenant, .. }
             | Selector::Label { tenant, .. }
@@ -182,31 +172,14 @@ impl Access {
     ) -> Result<Permit<'a>, Error> {
         let text = if !has_role(caller, needed) {
             lacks(caller, &format!("the role {needed}"), what)
-        } else if !reaches(caller, reach) {
-            match reach {
-                Reach::Tenant(tenant) => lacks(caller, &format!("an administrator of tenant {tenant}"), what),
-                _ => lacks(caller, "an administrator of the whole cluster", what),
-            }
+        } else if let Some(required) = required_administrator(caller, reach) {
+            lacks(caller, &required, what)
         } else {
+            check_requested(caller, reach)?;
             return Ok(Permit(caller));
         };
         self.denied(caller, action, &text);
         Err(Error::Forbidden(text))
-    }
-}
-
-fn bound_to(caller: &Caller) -> Option<&TenantName> {
-    match caller {
-        Caller::Administrator { tenant, .. } => tenant.as_ref(),
-        _ => None,
-    }
-}
-
-fn reaches(caller: &Caller, reach: Reach<'_>) -> bool {
-    match (bound_to(caller), reach) {
-        (None, _) | (_, Reach::Visible) => true,
-        (Some(_), Reach::Cluster) => false,
-        (Some(own), Reach::Tenant(tenant)) => own == tenant,
     }
 }
 
@@ -240,25 +213,7 @@ mod tests {
     use super::*;
 
     fn somebody(role: Role) -> Caller {
-        Caller::Administrator { name: "otto".parse().expect("a name"), role, tenant: None }
-    }
-
-    #[test]
-    fn who_is_bound_to_a_tenant_reaches_no_other() {
-        let [acme, other] = ["acme", "other"].map(|name| name.parse::<TenantName>().expect("a name"));
-        let free = somebody(Role::Operator);
-        let name = "olga".parse().expect("a name");
-        let bound = Caller::Administrator { name, role: Role::Administrator, tenant: Some(acme.clone()) };
-        for (reach, expected) in [
-            (Reach::Visible, true),
-            (Reach::Tenant(&acme), true),
-            (Reach::Tenant(&other), false),
-            (Reach::Cluster, false),
-        ] {
-            assert_eq!(reaches(&bound, reach), expected, "{reach:?}");
-            assert!(reaches(&free, reach));
-        }
-        assert_eq!(bound.to_string(), "acme/olga");
+        Caller::Administrator { name: "otto".parse().expect("a name"), role, tenant: None, requested: None }
     }
 
     #[test]
@@ -269,7 +224,7 @@ mod tests {
                 assert_eq!(has_role(&somebody(*role), *other), held >= needed, "{role} for {other}");
             }
             assert!(has_role(&Caller::Local, *role));
-            assert!(has_role(&Caller::Replica { name: "r".to_owned() }, *role));
+            assert!(has_role(&Caller::Replica { name: "r".to_owned(), requested: None }, *role));
             assert!(!has_role(&Caller::Anonymous, *role));
             let name = "b".parse().expect("a name");
             assert!(!has_role(&Caller::Broker { node: NodeId(1), name }, *role));

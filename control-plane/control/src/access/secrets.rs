@@ -6,7 +6,7 @@ use revoq_credentials::sign_in::USE_RESOLUTION_MS;
 use revoq_credentials::{Administrator, Fingerprint, Operation, Shown, SignIn, SignInStep, query};
 use revoq_rows::Reader;
 
-use super::{Access, Caller};
+use super::{Access, Caller, check_tenant_active};
 use crate::backup::AWAITS_REPLAY;
 use crate::error::Error;
 use crate::operations::{access_fingerprint, browser_fingerprint};
@@ -80,8 +80,9 @@ impl Access {
         if query::restored(reader)?.is_some() {
             return Err(Error::Precondition(AWAITS_REPLAY.to_owned()));
         }
-        let Administrator { name, role, tenant, .. } = row;
-        Ok(Caller::Administrator { name, role, tenant })
+        let caller = Caller::from(row);
+        check_tenant_active(reader, &caller).inspect_err(|_| self.metrics.refusal("permission_denied"))?;
+        Ok(caller)
     }
 
     fn unknown(&self, text: &str) -> Error {

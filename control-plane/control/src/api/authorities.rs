@@ -75,10 +75,10 @@ impl Authorities for Api {
         &self,
         request: Request<v1::AuthorityName>,
     ) -> Result<Response<v1::AuthorityRootResponse>, Status> {
-        let (_, request) = call(request);
+        let (caller, request) = call(request);
         answer(async {
             let (tenant, name) = (parse("tenant", &request.tenant)?, parse("name", &request.name)?);
-            let certificate = self.operations.authority_root(&tenant, &name)?.into();
+            let certificate = self.operations.authority_root(&caller, &tenant, &name)?.into();
             Ok(v1::AuthorityRootResponse { certificate })
         })
         .await

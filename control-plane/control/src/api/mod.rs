@@ -17,6 +17,7 @@ mod nodes;
 mod passwords;
 mod policies;
 mod retained;
+mod scope;
 mod selector;
 mod sessions;
 mod settings;
@@ -40,6 +41,7 @@ use tonic::{Request, Response, Status};
 use crate::access::{Caller, caller};
 use crate::error::Error;
 use crate::operations::{Operations, Part};
+use scope::TenantField;
 
 /// Serves the operations; clones share them.
 #[derive(Clone)]
@@ -100,9 +102,15 @@ impl Api {
     }
 }
 
-/// Who calls, and what they say.
-fn call<T>(request: Request<T>) -> (Caller, T) {
-    (caller(&request), request.into_inner())
+/// The caller and its request, in which an empty tenant field is set to the scope of the call.
+fn call<T: TenantField>(request: Request<T>) -> (Caller, T) {
+    let (caller, mut message) = (caller(&request), request.into_inner());
+    if let (Some(scope), Some(field)) = (caller.scope(), message.tenant_mut())
+        && field.is_empty()
+    {
+        *field = scope.to_string();
+    }
+    (caller, message)
 }
 
 async fn answer<T>(work: impl Future<Output = Result<T, Error>>) -> Result<Response<T>, Status> {

@@ -12,8 +12,8 @@ use revoq_proto::{SERVER_NAME, v1};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::{Api, answer, call};
-use crate::access::{Caller, Permit};
+use super::{Api, answer};
+use crate::access::{Caller, Permit, caller};
 use crate::error::Error;
 use crate::signer::{Csr, NAMES_MAX, NodeRequest, San};
 
@@ -29,7 +29,7 @@ impl Node for Api {
         &self,
         request: Request<Streaming<v1::BrokerMessage>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (Caller::Broker { node, .. }, messages) = call(request) else {
+        let (Caller::Broker { node, .. }, messages) = (caller(&request), request.into_inner()) else {
             return Err(Status::permission_denied("Node.Watch is for broker nodes"));
         };
         Ok(Response::new(Box::pin(self.operations.plane.clone().watch(node, messages))))
@@ -46,7 +46,7 @@ impl Node for Api {
         &self,
         request: Request<v1::FirstUseRequest>,
     ) -> Result<Response<v1::LookUpResponse>, Status> {
-        let (caller, request) = call(request);
+        let (caller, request) = (caller(&request), request.into_inner());
         answer(self.register_at_first_use(&caller, request)).await
     }
 
@@ -75,13 +75,12 @@ impl Node for Api {
         &self,
         request: Request<v1::IssueServerCertificateRequest>,
     ) -> Result<Response<v1::IssueServerCertificateResponse>, Status> {
-        let (caller, request) = call(request);
+        let (caller, request) = (caller(&request), request.into_inner());
         answer(self.issue_server(&caller, &request)).await
     }
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
-        let (caller, _) = call(request);
-        answer(self.leave_cluster(&caller)).await
+        answer(self.leave_cluster(&caller(&request))).await
     }
 }
 

@@ -98,7 +98,7 @@ impl Transition {
 
 impl Change {
     fn selector(&self) -> Result<Selector, Problem> {
-        let (tenant, name) = (self.tenant.clone(), self.name.clone());
+        let (tenant, name) = (self.tenant.trim().to_owned(), self.name.clone());
         Ok(match self.kind {
             Kind::Device => Selector::Device(v1::DeviceName { tenant, name }),
             Kind::Certificate => Selector::CertificateId(name),
@@ -132,7 +132,7 @@ impl Change {
     async fn ask(
         &self,
         console: &Console,
-        caller: Caller,
+        browser: &SignedIn,
         decision: Option<Decision>,
     ) -> Result<v1::TransitionResponse, Problem> {
         let dry_run = decision.is_none();
@@ -144,7 +144,7 @@ impl Change {
             comment: comment.trim().to_owned(),
             dry_run,
         };
-        Ok(ask(caller, message, |request| console.api.transition(request)).await?)
+        Ok(ask(browser.caller_in(&self.tenant)?, message, |request| console.api.transition(request)).await?)
     }
 }
 
@@ -155,7 +155,7 @@ pub(super) async fn page(
     headers: HeaderMap,
     Query(change): Query<Change>,
 ) -> Answer {
-    let rehearsed = change.ask(&console, browser.caller(), None).await;
+    let rehearsed = change.ask(&console, &browser, None).await;
     let can_go_on = match &rehearsed {
         Ok(_) => true,
         // A broker node that doesn't answer is one more reason to act.
@@ -251,6 +251,6 @@ pub(super) async fn make(
     Query(change): Query<Change>,
     Form(decision): Form<Decision>,
 ) -> Result<Redirect, Problem> {
-    let done = change.ask(&console, browser.caller(), Some(decision)).await?;
+    let done = change.ask(&console, &browser, Some(decision)).await?;
     Ok(Redirect::to(&format!("/fences/{}", done.revision)))
 }

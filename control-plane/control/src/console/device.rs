@@ -19,7 +19,7 @@ use crate::access::{Caller, has_role};
 use crate::api::ask;
 
 const SESSIONS: u32 = 20;
-/// Of each broker node, of all devices.
+/// Per broker node, for all devices of the tenant.
 const REFUSALS: u32 = 500;
 const REFUSALS_SHOWN: usize = 5;
 
@@ -61,9 +61,10 @@ async fn device(
     let message = v1::ListSessionsRequest { selector, limit: SESSIONS, ..Default::default() };
     let list = |request| v1::sessions_server::Sessions::list(&console.api, request);
     let refused = |request| v1::sessions_server::Sessions::refused(&console.api, request);
+    let scoped = caller.clone().limited_to(tenant.parse().ok());
     let (sessions, refused) = tokio::join!(
         live::within(patience, ask(caller.clone(), message, list)),
-        live::within(patience, ask(caller.clone(), v1::ListRefusalsRequest { limit: REFUSALS }, refused)),
+        live::within(patience, ask(scoped, v1::ListRefusalsRequest { limit: REFUSALS }, refused)),
     );
     let sessions = sessions?.map(SessionList::from);
     let is_its = |refusal: &v1::Refusal| refusal.tenant == tenant && refusal.device == name;

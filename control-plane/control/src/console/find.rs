@@ -100,9 +100,9 @@ async fn owners(console: &Console, caller: &Caller, tenant: &str, text: &str) ->
     owners
 }
 
-/// Of a client identifier. Those who see one tenant alone can't ask for that: others may have it as well.
+/// Of a client identifier.
 async fn sessions(console: &Console, caller: &Caller, client_id: &str) -> Result<SessionList, Problem> {
-    if client_id.is_empty() || matches!(caller, Caller::Administrator { tenant: Some(_), .. }) {
+    if client_id.is_empty() {
         return Ok(SessionList { total: 0, missing: Vec::new(), items: Vec::new() });
     }
     let client_id = client_id.to_owned();

@@ -9,7 +9,7 @@ use revoq_proto::v1::administrators_server::Administrators as _;
 use revoq_view::{Administrator, Timestamp};
 use serde::Deserialize;
 
-use super::answer::{Answer, Form, Path, answer};
+use super::answer::{Answer, Form, Path, Query, answer};
 use super::issue::ttl;
 use super::layout::{Place, page as laid_out};
 use super::signed_in::SignedIn;
@@ -59,7 +59,7 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
 
 fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
     let rows = all.iter().map(|one| {
-        let remove = html! { @if removable { (removal(&one.name)) } };
+        let remove = html! { @if removable { (removal(one)) } };
         let tenant = one.tenant.as_deref().unwrap_or("all");
         [
             parts::cell(&one.name),
@@ -73,13 +73,17 @@ fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
 }
 
 /// Asks first: a program without its token stands still.
-fn removal(name: &str) -> Markup {
-    let id = format!("remove-{name}");
+fn removal(Administrator { name, tenant, .. }: &Administrator) -> Markup {
+    let path = format!("/access/{}/remove", link::escaped(name));
+    let (id, action) = match tenant {
+        Some(tenant) => (format!("remove-{tenant}/{name}"), link::with(&path, &[("tenant", tenant)])),
+        None => (format!("remove-{name}"), path),
+    };
     html! {
         button .quiet type="button" commandfor=(id) command="show-modal" aria-label={ "Remove " (name) } { "Remove" }
         dialog id=(id) aria-label={ "Remove " (name) } {
             p { "From now on the token of " strong { (name) } " is refused. Another one can't be made with the same text." }
-            form .actions method="post" action={ "/access/" (link::escaped(name)) "/remove" } {
+            form .actions method="post" action=(action) {
                 button .danger { "Remove" }
                 button formmethod="dialog" { "Cancel" }
             }
@@ -121,11 +125,18 @@ pub(super) async fn create(
     answer(laid_out(Place::Access, "Token", &browser, shown))
 }
 
+#[derive(Deserialize)]
+pub(super) struct Within {
+    #[serde(default)]
+    tenant: String,
+}
+
 pub(super) async fn remove(
     State(console): State<Console>,
     browser: SignedIn,
     Path(name): Path<String>,
+    Query(Within { tenant }): Query<Within>,
 ) -> Result<Redirect, Problem> {
-    remove_program(&console.api, browser.caller(), name).await?;
+    remove_program(&console.api, browser.caller_in(&tenant)?, name).await?;
     Ok(Redirect::to("/access"))
 }

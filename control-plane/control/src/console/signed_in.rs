@@ -5,6 +5,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
+use revoq_proto::convert::parse_optional;
 use serde::Deserialize;
 
 use super::answer::{Answer, Form, answer};
@@ -25,6 +26,11 @@ pub(super) struct SignedIn {
 impl SignedIn {
     pub(super) fn caller(&self) -> Caller {
         self.browser.caller.clone()
+    }
+
+    /// The caller, limited to the tenant that a page names, if any.
+    pub(super) fn caller_in(&self, tenant: &str) -> Result<Caller, Error> {
+        Ok(self.caller().limited_to(parse_optional("tenant", tenant.trim())?))
     }
 
     /// Whether its sign-in has not ended meanwhile.

@@ -1,12 +1,10 @@
 //! The tenant that a page is about.
 
 use maud::{Markup, html};
-use revoq_credentials::TenantName;
 use revoq_proto::v1;
 
 use super::signed_in::SignedIn;
 use super::{Console, Problem};
-use crate::access::Caller;
 use crate::api::ask;
 
 /// So many can be chosen from; others are typed.
@@ -22,10 +20,7 @@ impl Console {
     /// `given` may be empty: then it is the caller's own, or `default`.
     pub(super) async fn tenants(&self, browser: &SignedIn, given: &str) -> Result<Tenants, Problem> {
         let caller = browser.caller();
-        let own = match &caller {
-            Caller::Administrator { tenant: Some(tenant), .. } => tenant.clone(),
-            _ => TenantName::default(),
-        };
+        let own = caller.default_tenant();
         let current = if given.is_empty() { own.to_string() } else { given.trim().to_owned() };
         let list = |request| v1::tenants_server::Tenants::list(&self.api, request);
         let all = ask(caller, v1::ListTenantsRequest {}, list).await?.tenants;

@@ -4,13 +4,13 @@ use aws_lc_rs::rand;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use revoq_credentials::{
-    Administrator, AdministratorName, Fingerprint, Millis, Operation, Revision, Role, Shown, TenantName,
-    query, x509,
+    Administrator, AdministratorName, Feature, Fingerprint, Millis, Operation, Outcome, Revision, Role,
+    Shown, TenantName, query, x509,
 };
 use zeroize::Zeroizing;
 
 use super::{DAY_MS, Listed, Operations, YEAR_MS, ttl};
-use crate::access::{Action, Caller, Reach};
+use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 use crate::signer::{ClusterRole, Csr, GeneratedKey, NodeRequest};
@@ -69,8 +69,8 @@ impl Operations {
         caller: &Caller,
         new: NewAdministrator,
     ) -> Result<IssuedAdministrator, Error> {
-        let permit = self.access.permit(caller, Action::IssueAdministrator, reach(new.tenant.as_ref()))?;
         let NewAdministrator { name, role, tenant, ttl_ms, csr } = new;
+        let permit = self.access.permit(caller, Action::IssueAdministrator, reach(tenant.as_ref()))?;
         let ttl_ms = ttl(ttl_ms, YEAR_MS, TTL_MAX_MS)?;
         let (public_key, generated) = match csr {
             Some(csr) => (Csr::parse(&csr)?.public_key, None),
@@ -91,7 +91,7 @@ impl Operations {
             x509::parse(&certificates[0]).map_err(|error| Error::Signing(error.to_string()))?.not_after;
         let fingerprint = Fingerprint::of(&certificates[0]);
         let administrator = Administrator { name, role, fingerprint, not_after, tenant, shows: None };
-        let outcome = self.fulfil(permit, Operation::AddAdministrator { administrator }).await?;
+        let outcome = self.add_administrator(permit, administrator).await?;
         Ok(IssuedAdministrator {
             revision: outcome.revision,
             certificates,
@@ -113,10 +113,24 @@ impl Operations {
         let fingerprint = access_fingerprint(&self.key_encryption_key, &token);
         let administrator =
             Administrator { name, role, fingerprint, not_after, tenant, shows: Some(Shown::Token) };
-        let revision = self.fulfil(permit, Operation::AddAdministrator { administrator }).await?.revision;
+        let revision = self.add_administrator(permit, administrator).await?.revision;
         // Any replica can tell whether it is new enough to know it.
         let token = Zeroizing::new(format!("{}.{revision}", token.as_str()));
         Ok(CreatedAccess { revision, token, not_after })
+    }
+
+    /// Uses the command that every release knows, unless the name is taken in another tenant.
+    async fn add_administrator(
+        &self,
+        permit: Permit<'_>,
+        administrator: Administrator,
+    ) -> Result<Outcome, Error> {
+        let namesakes = query::administrators_named(&self.read(permit).await?, &administrator.name)?;
+        let operation = match namesakes.iter().any(|other| other.tenant != administrator.tenant) {
+            true => Operation::AddAdministratorWithin { administrator },
+            false => Operation::AddAdministrator { administrator },
+        };
+        self.fulfil(permit, operation).await
     }
 
     pub(crate) async fn list_administrators(&self, caller: &Caller) -> Result<Listed<Administrator>, Error> {
@@ -132,23 +146,44 @@ impl Operations {
         caller: &Caller,
         name: AdministratorName,
     ) -> Result<Revision, Error> {
-        let found = query::administrator(&self.plane.read().await?, &name)?;
-        let tenant = found.as_ref().and_then(|one| one.tenant.as_ref());
-        let permit = self.access.permit(caller, Action::RemoveAdministrator, reach(tenant))?;
+        let permit = self.access.permit(caller, Action::RemoveAdministrator, Reach::Visible)?;
         let reader = self.read(permit).await?;
+        let namesakes = query::administrators_named(&reader, &name)?;
+        let is_shared = namesakes.len() > 1 || self.plane.is_in_use(Feature::TenantScope);
+        let Administrator { tenant, fingerprint, .. } = choose(namesakes, permit.tenant(), &name)?;
         let now = self.now();
         let can_administer = |one: &Administrator| {
             let is_able = one.role == Role::Administrator && one.tenant.is_none() && one.shows.is_none();
-            is_able && one.not_after > now && one.name != name
+            is_able && one.not_after > now && one.fingerprint != fingerprint
         };
-        if found.is_some() && !query::administrators(&reader)?.iter().any(can_administer) {
+        if !query::administrators(&reader)?.iter().any(can_administer) {
             return Err(Error::Precondition(format!(
                 "administrator `{name}` is the last one with a valid certificate and the role administrator; \
                  issue another first"
             )));
         }
         drop(reader);
-        Ok(self.change(permit, Operation::RemoveAdministrator { name }).await?.revision)
+        let operation = match is_shared {
+            true => Operation::RemoveAdministratorWithin { tenant, name },
+            false => Operation::RemoveAdministrator { name },
+        };
+        Ok(self.change(permit, operation).await?.revision)
+    }
+}
+
+/// The administrator that a name means: the one of the scope, or, without a scope, the cluster-wide one or the only one.
+fn choose(
+    mut namesakes: Vec<Administrator>,
+    scope: Option<&TenantName>,
+    name: &AdministratorName,
+) -> Result<Administrator, Error> {
+    match (namesakes.iter().position(|one| one.tenant.as_ref() == scope), scope, namesakes.len()) {
+        (Some(exact), ..) => Ok(namesakes.swap_remove(exact)),
+        (None, None, 1) => Ok(namesakes.swap_remove(0)),
+        (None, None, 2..) => {
+            Err(Error::invalid("name", name, "several tenants use this name; name the tenant too"))
+        }
+        _ => Err(Error::NotFound { what: "administrator", value: name.to_string() }),
     }
 }
 

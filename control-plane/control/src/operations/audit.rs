@@ -4,8 +4,8 @@ use revoq_credentials::query::{self, Page};
 use revoq_credentials::{AuditEntry, Revision, TenantName, audit};
 use revoq_rows::{ReadError, Reader};
 
-use super::Operations;
 use super::pages::{self, Item};
+use super::{Operations, conflicts};
 use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 
@@ -43,37 +43,24 @@ impl Operations {
         let reader = self.read(permit).await?;
         let last = query::audit_head(&reader)?.map_or(0, |head| head.number);
         let before = if before == 0 { last + 1 } else { before.min(last + 1) };
-        let is_wanted = |entry: &AuditEntry| {
-            let is_visible = permit.tenant().is_none_or(|own| audit::tenant(entry).as_ref() == Some(own));
-            is_visible && [&entry.actor, &entry.action, &entry.subject].iter().any(|part| part.contains(text))
+        let has_text = |entry: &AuditEntry| {
+            [&entry.actor, &entry.action, &entry.subject].iter().any(|part| part.contains(text))
         };
-        let (entries, until) = latest(&reader, before, rows, is_wanted)?;
+        let wanted = |entry| visible(entry, permit.tenant()).filter(has_text);
+        let (entries, until) = latest(&reader, before, rows, wanted)?;
         let revision = Revision(reader.applied());
         Ok(AuditEntries { entries, revision, last, until, tenant: permit.tenant().cloned() })
     }
 
-    /// What the command at a revision did. Revisions grow with the numbers of entries.
+    /// What the command at a revision did.
     pub(crate) async fn audit_at(
         &self,
         caller: &Caller,
         revision: Revision,
     ) -> Result<Vec<AuditEntry>, Error> {
         let permit = self.access.permit(caller, Action::ListAudit, Reach::Visible)?;
-        let reader = self.read(permit).await?;
-        let (mut low, mut high) = (0, query::audit_head(&reader)?.map_or(0, |head| head.number));
-        while low < high {
-            let middle = low.midpoint(high);
-            let entry = query::audit(&reader, middle, 1)?.pop();
-            match entry.is_some_and(|entry| entry.revision < revision) {
-                true => low = middle + 1,
-                false => high = middle,
-            }
-        }
-        let mut entries = query::audit(&reader, low, ENTRIES_AT_MAX)?;
-        let is_visible =
-            |entry: &AuditEntry| permit.tenant().is_none_or(|own| audit::tenant(entry).as_ref() == Some(own));
-        entries.retain(|entry| entry.revision == revision && is_visible(entry));
-        Ok(entries)
+        let entries = entries_at(&self.read(permit).await?, revision)?;
+        Ok(entries.into_iter().filter_map(|entry| visible(entry, permit.tenant())).collect())
     }
 
     /// The entries with a number above `after`, about a tenant or about anything; 0 rows are as many as is usual.
@@ -109,12 +96,49 @@ impl Operations {
     }
 }
 
+/// The entry as a call with this scope may see it, if at all.
+fn visible(mut entry: AuditEntry, scope: Option<&TenantName>) -> Option<AuditEntry> {
+    if scope.is_some() {
+        if audit::tenant(&entry).as_ref() != scope {
+            return None;
+        }
+        conflicts::redact_entry(&mut entry);
+    }
+    Some(entry)
+}
+
+/// Whether the command at `revision` concerned `tenant` and nothing else.
+pub(super) fn is_revision_of(
+    reader: &dyn Reader,
+    revision: Revision,
+    tenant: &TenantName,
+) -> Result<bool, ReadError> {
+    let entries = entries_at(reader, revision)?;
+    Ok(!entries.is_empty() && entries.iter().all(|entry| audit::tenant(entry).as_ref() == Some(tenant)))
+}
+
+/// The first entries of the command at `revision`, by binary search: revisions grow with entry numbers.
+fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>, ReadError> {
+    let (mut low, mut high) = (0, query::audit_head(reader)?.map_or(0, |head| head.number));
+    while low < high {
+        let middle = low.midpoint(high);
+        let entry = query::audit(reader, middle, 1)?.pop();
+        match entry.is_some_and(|entry| entry.revision < revision) {
+            true => low = middle + 1,
+            false => high = middle,
+        }
+    }
+    let mut entries = query::audit(reader, low, ENTRIES_AT_MAX)?;
+    entries.retain(|entry| entry.revision == revision);
+    Ok(entries)
+}
+
 /// The newest entries below `before` that are wanted, and down to which one was looked.
 fn latest(
     reader: &dyn Reader,
     mut before: u64,
     rows: usize,
-    is_wanted: impl Fn(&AuditEntry) -> bool,
+    wanted: impl Fn(AuditEntry) -> Option<AuditEntry>,
 ) -> Result<(Vec<AuditEntry>, u64), ReadError> {
     let mut found = Vec::new();
     for _ in 0..PAGES_MAX {
@@ -122,7 +146,7 @@ fn latest(
         let page = usize::try_from(before.saturating_sub(after + 1)).unwrap_or(PAGE);
         for entry in query::audit(reader, after, page)?.into_iter().rev() {
             before = entry.number;
-            if is_wanted(&entry) {
+            if let Some(entry) = wanted(entry) {
                 found.push(entry);
                 if found.len() == rows {
                     return Ok((found, before));
@@ -151,7 +175,7 @@ fn about(
         }
         for entry in entries {
             let number = entry.number;
-            if audit::tenant(&entry).as_ref() == Some(tenant) {
+            if let Some(entry) = visible(entry, Some(tenant)) {
                 bytes += entry.bytes();
                 if found.len() == rows || bytes > pages::BYTES_MAX {
                     return Ok((found, until));

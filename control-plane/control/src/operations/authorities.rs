@@ -130,10 +130,16 @@ impl Operations {
         Ok(Listed { items, revision: Revision(reader.applied()) })
     }
 
-    /// DER, for anybody. From this replica's own state: a root does not change.
-    pub(crate) fn authority_root(&self, tenant: &TenantName, name: &AuthorityName) -> Result<Vec<u8>, Error> {
+    /// DER. It is public, but a scoped call stays within its tenant. From this replica's own state: a root does not change.
+    pub(crate) fn authority_root(
+        &self,
+        caller: &Caller,
+        tenant: &TenantName,
+        name: &AuthorityName,
+    ) -> Result<Vec<u8>, Error> {
         let authority = query::authority(&self.plane.stale_read()?, tenant, name)?;
         let authority = authority
+            .filter(|_| caller.scope().is_none_or(|scope| scope == tenant))
             .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{name}") })?;
         Ok(authority.der)
     }

@@ -41,7 +41,7 @@ pub(crate) struct ClusterStatus {
 impl Operations {
     /// From this replica's own state, so that it can be asked while there is no quorum.
     pub(crate) async fn cluster_status(&self, caller: &Caller) -> Result<ClusterStatus, Error> {
-        self.access.permit(caller, Action::ShowCluster, Reach::Cluster)?;
+        let permit = self.access.permit(caller, Action::ShowCluster, Reach::Infrastructure)?;
         let group = self.plane.group.status();
         let mut status = {
             let reader = self.plane.stale_read()?;
@@ -49,7 +49,9 @@ impl Operations {
             let has_policies = self.plane.is_in_use(Feature::Policies);
             let mut warnings = warnings::of(&settings);
             warnings.extend(query::restored(&reader)?.map(|_| AWAITS_REPLAY.to_owned()));
-            warnings.extend(warnings::of_tenants(&reader, has_policies)?);
+            if permit.tenant().is_none() {
+                warnings.extend(warnings::of_tenants(&reader, has_policies)?);
+            }
             warnings.extend(warnings::of_drained(&reader)?);
             ClusterStatus {
                 name: query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default(),

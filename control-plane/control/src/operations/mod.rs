@@ -11,6 +11,7 @@ mod backup;
 mod certificates;
 mod client_request;
 mod cluster;
+mod conflicts;
 mod details;
 mod devices;
 mod discarded;
@@ -47,7 +48,7 @@ use revoq_credentials::settings::format_duration;
 use revoq_credentials::{Applied, Command, Millis, Once, Operation, Outcome, Refusal, Revision, TenantName};
 use revoq_rows::Reader;
 
-use crate::access::{Access, Permit};
+use crate::access::{Access, Permit, check_tenant_active};
 use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::plane::Plane;
@@ -115,15 +116,31 @@ impl Operations {
 
     /// Proposes a change in the caller's name. What the caller asks for itself is [fulfilled](Operations::fulfil).
     pub(crate) async fn change(&self, permit: Permit<'_>, operation: Operation) -> Result<Outcome, Error> {
-        let done = self.plane.propose(&permit.caller().to_string(), operation).await?;
-        self.carried_out(done)
+        Box::pin(self.propose(permit, operation, None)).await.map(|(_, outcome)| outcome)
     }
 
-    fn carried_out(&self, done: Result<Outcome, Refusal>) -> Result<Outcome, Error> {
+    /// Proposes a command, and returns the revision at which it was applied with its outcome. Callers box the future,
+    /// which would otherwise nest too deeply for the compiler.
+    async fn propose(
+        &self,
+        permit: Permit<'_>,
+        operation: Operation,
+        once: Option<Once>,
+    ) -> Result<(Revision, Outcome), Error> {
+        if permit.caller().bound_to().is_some() {
+            // The caller was authenticated against this replica's state, which may not have its tenant's suspension yet.
+            self.read(permit).await?;
+        }
+        let (revision, done) = self.plane.propose_once(&permit.caller().to_string(), operation, once).await?;
         if let Err(Refusal::Limit { name, .. }) = &done {
             self.metrics.counts.state_limit(name);
         }
-        Ok(done?)
+        match (done, permit.tenant()) {
+            (Err(refusal @ Refusal::Exists { .. }), Some(scope)) => {
+                Err(conflicts::redact_refusal(&self.read(permit).await?, scope, refusal)?.into())
+            }
+            (done, _) => Ok((revision, done?)),
+        }
     }
 
     /// Records something in the audit log that does not change the state of credentials, and so has no command of its own. Call
@@ -151,8 +168,10 @@ impl Operations {
     }
 
     /// The state, for somebody who may see it.
-    pub(crate) async fn read(&self, _: Permit<'_>) -> Result<StateReader, Error> {
-        self.plane.read().await
+    pub(crate) async fn read(&self, permit: Permit<'_>) -> Result<StateReader, Error> {
+        let reader = self.plane.read().await?;
+        check_tenant_active(&reader, permit.caller())?;
+        Ok(reader)
     }
 
     /// The cluster authority, out of the replicated row.

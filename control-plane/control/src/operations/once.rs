@@ -33,9 +33,7 @@ impl Operations {
     /// # Errors
     /// [`Error::Repeated`], where that was done before, be it a moment ago at another replica.
     pub(super) async fn fulfil(&self, permit: Permit<'_>, operation: Operation) -> Result<Outcome, Error> {
-        let actor = permit.caller().to_string();
-        let (revision, done) = self.plane.propose_once(&actor, operation, self.once).await?;
-        let outcome = self.carried_out(done)?;
+        let (revision, outcome) = Box::pin(self.propose(permit, operation, self.once)).await?;
         if outcome.revision != revision { Err(Error::Repeated(outcome)) } else { Ok(outcome) }
     }
 }

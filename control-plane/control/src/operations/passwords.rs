@@ -8,7 +8,7 @@ use revoq_proto::scram;
 use zeroize::Zeroizing;
 
 use super::tokens::random_text;
-use super::{Operations, Part, PartOf, Seen, found_tenant, pages, seen};
+use super::{Operations, Part, PartOf, Seen, conflicts, found_tenant, pages, seen};
 use crate::access::{Action, Caller, Reach};
 use crate::blocking::off_the_workers;
 use crate::error::Error;
@@ -39,7 +39,7 @@ impl Operations {
         if let Some(fingerprint) = &new.as_token
             && query::token(&self.read(permit).await?, fingerprint)?.is_some()
         {
-            return Err(Error::invalid("username", "…", "it is the token of a device; give another"));
+            return Err(conflicts::secret_in_use(permit, "username", "it is the token of a device"));
         }
         let (tenant, username) = (new.tenant.clone(), new.username.clone());
         let outcome = self.fulfil(permit, Operation::SetPassword { password: Box::new(new) }).await?;

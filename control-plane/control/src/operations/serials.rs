@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use revoq_credentials::query::Selection;
-use revoq_credentials::{Certificate, Issuer, Operation, Selector, Serial, TenantName, query, x509};
+use revoq_credentials::{Certificate, Issuer, Operation, Refusal, Selector, Serial, TenantName, query, x509};
 use revoq_rows::{ReadError, Reader};
 use tracing::warn;
 
@@ -54,7 +54,7 @@ impl Operations {
             return Ok(Named { selector, serial: None });
         };
         signer.as_deref().map(device::parse).transpose()?;
-        let search = Search { issuer, serial, in_hexadecimal, signer };
+        let search = Search { issuer, serial, in_hexadecimal, signer, scope: permit.tenant().cloned() };
         let reader = self.read(permit).await?;
         // Signatures are verified.
         off_the_workers(move || search.find(&reader)).await
@@ -87,28 +87,22 @@ impl Operations {
     }
 }
 
-/// Refuses what is not, or not only, of a tenant, as if it were not there.
+/// Rejects a selector that matches anything outside the tenant, with the same error as one that matches nothing.
 fn expect_within(reader: &dyn Reader, selector: &Selector, own: &TenantName) -> Result<(), Error> {
-    let is_within = match selector {
-        Selector::Tenant(tenant)
-        | Selector::Device { tenant, .. }
-        | Selector::Label { tenant, .. }
-        | Selector::Authority { tenant, .. }
-        | Selector::IssuedBefore { tenant, .. }
-        | Selector::Password { tenant, .. } => tenant == own,
-        Selector::Id(_) | Selector::Fingerprint(_) | Selector::Serial { .. } | Selector::Token(_) => {
-            match query::select(reader, selector)? {
-                Selection::Credentials { credentials, .. } => {
-                    credentials.iter().all(|credential| credential.tenant() == own)
-                }
-                Selection::Tenant(_) | Selection::Authority(_) => false,
+    let is_within = match selector.tenant() {
+        Some(tenant) => tenant == own,
+        None => match query::select(reader, selector) {
+            Ok(Selection::Credentials { credentials, .. }) => {
+                credentials.iter().all(|credential| credential.tenant() == own)
             }
-        }
+            Ok(_) | Err(revoq_credentials::Error::Refused(Refusal::NotFound { .. })) => false,
+            Err(error) => return Err(error.into()),
+        },
     };
     if is_within {
         return Ok(());
     }
-    Err(Error::NotFound { what: "thing of your tenant by the name", value: text(selector) })
+    Err(Error::NotFound { what: "credential of your tenant that matches", value: text(selector) })
 }
 
 /// A selector in words: an issuer by its name, also where it was given as DER.
@@ -143,6 +137,8 @@ struct Search {
     serial: Serial,
     in_hexadecimal: Option<Serial>,
     signer: Option<Vec<u8>>,
+    /// Certificates of other tenants do not match.
+    scope: Option<TenantName>,
 }
 
 /// The certificates of one number.
@@ -192,6 +188,9 @@ impl Search {
         if let Some(signer) = &self.signer {
             found.retain(|_, certificate| x509::is_signed_by(&certificate.der, signer));
         }
+        if let Some(scope) = &self.scope {
+            found.retain(|_, certificate| certificate.tenant == *scope);
+        }
         let is_plain = found.keys().eq(&plain);
         Ok(Found { serial: serial.clone(), certificates: found.into_values().collect(), is_plain })
     }
@@ -199,7 +198,9 @@ impl Search {
     fn selector(&self, found: &Found) -> Result<Selector, Error> {
         match found.certificates.as_slice() {
             // By its id also where the name would do: another of that name may be registered at this moment.
-            [one] if self.signer.is_some() || !found.is_plain => Ok(Selector::Id(one.id)),
+            [one] if self.signer.is_some() || self.scope.is_some() || !found.is_plain => {
+                Ok(Selector::Id(one.id))
+            }
             _ if found.is_plain => {
                 Ok(Selector::Serial { issuer: self.issuer.clone(), serial: found.serial.clone() })
             }

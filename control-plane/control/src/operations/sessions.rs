@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
-use revoq_credentials::Selector;
 use revoq_credentials::query::{self, Selection};
+use revoq_credentials::{Feature, Selector, TenantName};
 use revoq_rows::Reader;
 
-use super::{Asked, Operations};
+use super::{Asked, Operations, found_tenant};
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::sessions::{FromBrokers, LiveSession, RefusedClient, SessionCount, SessionFilter};
@@ -40,8 +40,8 @@ impl Operations {
         Ok(self.plane.list_sessions(filter, limit).await)
     }
 
-    /// The newest first, at most `limit` of each broker node; 0 is as many as is usual. Who is bound to a tenant sees those whose
-    /// device is known.
+    /// The newest first, at most `limit` of each broker node; 0 is as many as is usual. A scoped call sees only
+    /// clients that were identified as devices of its tenant.
     pub(crate) async fn list_refusals(
         &self,
         caller: &Caller,
@@ -49,9 +49,7 @@ impl Operations {
     ) -> Result<FromBrokers<RefusedClient>, Error> {
         let permit = self.access.permit(caller, Action::ListRefusals, Reach::Visible)?;
         let limit = if limit == 0 { REFUSALS } else { limit.min(REFUSALS_MAX) };
-        let mut refused = self.plane.refused_clients(limit).await;
-        let is_visible = |tenant: &str| permit.tenant().is_none_or(|own| own.as_str() == tenant);
-        refused.items.retain(|client| is_visible(&client.tenant));
+        let mut refused = self.plane.refused_clients(self.existing_scope(permit).await?, limit).await;
         refused.items.sort_by_key(|client| Reverse(client.time));
         Ok(refused)
     }
@@ -63,15 +61,21 @@ impl Operations {
         of: SessionsOf,
     ) -> Result<FromBrokers<SessionCount>, Error> {
         let permit = self.access.permit(caller, Action::DisconnectSessions, Reach::Visible)?;
-        let subject = match &of {
+        let selected = match &of {
             SessionsOf::Everybody => {
                 return Err(Error::invalid("selector", "", "name the sessions by a selector or a client_id"));
             }
-            SessionsOf::Selector(asked) => format!("sessions of {}", asked.selector),
-            SessionsOf::ClientId(client_id) => format!("sessions of client {client_id}"),
+            SessionsOf::Selector(asked) => asked.selector.to_string(),
+            SessionsOf::ClientId(client_id) => format!("client {client_id}"),
         };
+        let names_tenant = matches!(&of, SessionsOf::Selector(asked) if asked.selector.tenant().is_some());
         let filter = self.session_filter(permit, of).await?;
-        self.audit(permit, "session.disconnect", subject, String::new()).await?;
+        // The subject decides in which tenant's audit log the entry appears.
+        let (subject, detail) = match permit.tenant() {
+            Some(scope) if !names_tenant => (format!("tenant {scope}"), selected),
+            _ => (selected, String::new()),
+        };
+        self.audit(permit, "session.disconnect", format!("sessions of {subject}"), detail).await?;
         let mut ended = self.plane.disconnect_sessions(filter).await;
         ended.items.retain(|count| !count.is_empty());
         Ok(ended)
@@ -79,21 +83,28 @@ impl Operations {
 
     /// What a broker can tell by itself, out of what the caller says.
     async fn session_filter(&self, permit: Permit<'_>, of: SessionsOf) -> Result<SessionFilter, Error> {
-        match (of, permit.tenant()) {
+        match (of, self.existing_scope(permit).await?) {
             (SessionsOf::Everybody, None) => Ok(SessionFilter::All),
             (SessionsOf::Everybody, Some(tenant)) => Ok(SessionFilter::Tenant(tenant.clone())),
             (SessionsOf::ClientId(client_id), None) => Ok(SessionFilter::ClientId(client_id)),
-            // Other tenants may have clients of that id.
             (SessionsOf::ClientId(client_id), Some(tenant)) => {
-                let remedy =
-                    format!("name the device or the credential: you see sessions of tenant {tenant} alone");
-                Err(Error::invalid("client_id", client_id, remedy))
+                self.plane.expect_understood(Feature::TenantScope).await?;
+                Ok(SessionFilter::TenantClient(tenant.clone(), client_id))
             }
             (SessionsOf::Selector(asked), _) => {
                 let selector = self.named(permit, asked).await?.selector;
                 filter(&self.read(permit).await?, &selector)
             }
         }
+    }
+
+    /// The scope of the call. A mistyped tenant is an error, because an empty result would hide the mistake.
+    async fn existing_scope<'a>(&self, permit: Permit<'a>) -> Result<Option<&'a TenantName>, Error> {
+        // A caller's own tenant was checked at authentication, so its queries keep working without a quorum.
+        if let (Some(requested), None) = (permit.tenant(), permit.caller().bound_to()) {
+            found_tenant(&self.read(permit).await?, requested)?;
+        }
+        Ok(permit.tenant())
     }
 }
 

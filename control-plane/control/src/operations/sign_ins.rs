@@ -32,7 +32,7 @@ impl Operations {
                 "{caller} is no administrator; `revoqctl administrator issue` makes you one"
             )));
         };
-        let administrator = query::administrator(&self.read(permit).await?, name)?;
+        let administrator = query::administrator_within(&self.read(permit).await?, caller.bound_to(), name)?;
         let administrator = administrator.filter(|one| one.shows != Some(Shown::Token)).ok_or_else(|| {
             Error::Precondition(format!("{name} shows a token; a browser is let in by who has a certificate"))
         })?;

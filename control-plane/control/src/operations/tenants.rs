@@ -10,7 +10,7 @@ use crate::error::Error;
 
 impl Operations {
     pub(crate) async fn create_tenant(&self, caller: &Caller, name: TenantName) -> Result<Revision, Error> {
-        let permit = self.access.permit(caller, Action::CreateTenant, Reach::Cluster)?;
+        let permit = self.access.permit(caller, Action::CreateTenant, Reach::TenantItself(&name))?;
         Ok(self.fulfil(permit, Operation::CreateTenant { name }).await?.revision)
     }
 

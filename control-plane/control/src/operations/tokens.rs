@@ -10,7 +10,7 @@ use revoq_credentials::{
     TokenText, Transition, Username,
 };
 
-use super::{Operations, Part, PartOf, Seen, found_tenant, pages, seen, tenants};
+use super::{Operations, Part, PartOf, Seen, conflicts, found_tenant, pages, seen, tenants};
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
@@ -80,8 +80,11 @@ impl Operations {
         let reader = self.read(permit).await?;
         for tenant in tenants::all(&reader)? {
             if query::password(&reader, &tenant.name, &username)?.is_some() {
-                let remedy = "it is a username that has a password; give another";
-                return Err(Error::invalid("token", "…", remedy));
+                return Err(conflicts::secret_in_use(
+                    permit,
+                    "token",
+                    "it is a username that has a password",
+                ));
             }
         }
         Ok(())

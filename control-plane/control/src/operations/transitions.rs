@@ -14,7 +14,7 @@ use tonic::Status;
 use tracing::warn;
 
 use super::links::Linked;
-use super::{Asked, Operations};
+use super::{Asked, Operations, audit};
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::fences::FenceUpdate;
@@ -61,14 +61,23 @@ impl Operations {
         Ok(Transitioned { serial, ..done })
     }
 
-    /// Updates until each node has confirmed a revision or is fenced.
+    /// Updates until each node has confirmed a revision or is fenced. A scoped call can wait for any revision, but sees
+    /// session counts only for changes to its own tenant.
     pub(crate) async fn fence(
         &self,
         caller: &Caller,
         revision: Revision,
     ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
-        self.access.permit(caller, Action::Fence, Reach::Visible)?;
-        self.plane.fence(revision).await
+        let permit = self.access.permit(caller, Action::Fence, Reach::Visible)?;
+        let updates = self.plane.fence(revision).await?;
+        let shows_counts = match permit.tenant() {
+            Some(scope) => {
+                audit::is_revision_of(&self.read(permit).await?, revision, scope).map_err(Error::from)?
+            }
+            None => true,
+        };
+        Ok(updates
+            .map(move |update| if shows_counts { update } else { update.map(FenceUpdate::without_counts) }))
     }
 
     /// Events live, and the revision after which they come; without one, from now on. The stream ends with the caller's

@@ -40,7 +40,8 @@ async fn all(api: &Api, caller: Caller) -> Result<v1::ListAdministratorsResponse
 pub(super) struct NewAccess {
     name: AdministratorText,
     role: Role,
-    /// The only tenant that it may see and change. The whole cluster, if you leave it out.
+    /// The only tenant that it may see and change. Defaults to the parameter `tenant`, then to the caller's own
+    /// tenant, then to the whole cluster.
     #[serde(default)]
     tenant: Option<NameText>,
     /// At most a year; 90 days, if you leave it out.
@@ -105,9 +106,19 @@ pub(crate) async fn remove_program(
     caller: Caller,
     name: String,
 ) -> Result<v1::ChangeResponse, Status> {
-    if !all(api, caller.clone()).await?.administrators.iter().any(|program| program.name == name) {
-        return Err(Status::not_found("there is no such program"));
-    }
+    let mut programs = all(api, caller.clone()).await?.administrators;
+    programs.retain(|program| program.name == name);
+    let caller = match programs.as_slice() {
+        [] => return Err(Status::not_found("there is no such program")),
+        // Without its tenant, the name could mean a cluster-wide person.
+        [only] => caller.limited_to(only.tenant.parse().ok()),
+        several if several.iter().any(|program| program.tenant.is_empty()) => caller,
+        _ => {
+            return Err(Status::invalid_argument(
+                "several tenants have an API token of this name; name the tenant too",
+            ));
+        }
+    };
     let message = v1::RemoveAdministratorRequest { name };
     ask(caller, message, |request| Administrators::remove(api, request)).await
 }

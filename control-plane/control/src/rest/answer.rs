@@ -5,12 +5,12 @@ use std::error::Error;
 use axum::Json;
 use axum::extract::rejection::{BytesRejection, JsonRejection, PathRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts};
+use revoq_credentials::duration;
 use revoq_credentials::query::PageToken;
-use revoq_credentials::{TenantName, duration};
 use revoq_view::List;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 use super::Problem;
 
@@ -53,19 +53,6 @@ fn field(rejection: &(dyn Error + 'static)) -> Option<String> {
             .or_else(|| in_query.map(serde_path_to_error::Error::path))
     });
     path.map(ToString::to_string).filter(|path| path != ".")
-}
-
-/// Of those things that belong to a tenant.
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(super) struct OfTenant {
-    #[serde(default = "default_tenant")]
-    #[param(default = "default", pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
-    pub(super) tenant: String,
-}
-
-pub(super) fn default_tenant() -> String {
-    TenantName::default().to_string()
 }
 
 /// A number that is refused above the most that there is at a time.

@@ -11,9 +11,9 @@ use revoq_view::{AuthorityCreated, Change};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::answer::{Body, OfTenant, Path, Query, Ttl};
+use super::answer::{Body, Path, Ttl};
 use super::post::{Asker, Done, Made, Post};
-use super::program::Program;
+use super::program::{OfTenant, Program};
 use super::texts::{CommonNameText, NameText, PemText};
 use super::{Answer, Problem, Rest};
 use crate::api::ask;
@@ -33,7 +33,7 @@ pub(super) struct NewAuthority {
 /// Create an authority with a key of its own.
 #[utoipa::path(post, path = "/api/v1/authorities", params(OfTenant), request_body = NewAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
 pub(super) async fn create_authority(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, new): Post<NewAuthority>,
 ) -> Result<Made<AuthorityCreated>, Problem> {
     let NewAuthority { name: NameText(name), common_name: CommonNameText(common_name), ttl: Ttl(ttl_ms) } =
@@ -64,7 +64,7 @@ pub(super) struct TrustedAuthority {
 /// Trust an external authority.
 #[utoipa::path(post, path = "/api/v1/authorities/trust", params(OfTenant), request_body = TrustedAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
 pub(super) async fn trust_authority(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, new): Post<TrustedAuthority>,
 ) -> Result<Made<AuthorityCreated>, Problem> {
     let TrustedAuthority { name: NameText(name), certificate, registration, device_name, device_labels } =
@@ -144,7 +144,7 @@ pub(super) async fn put_registration(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(name): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Body(rule): Body<Rule>,
 ) -> Answer<Change> {
     let message = v1::SetFirstUseRequest { tenant, name, first_use: rule.wire()? };

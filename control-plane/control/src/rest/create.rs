@@ -14,8 +14,8 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::Problem;
-use super::answer::{OfTenant, Query};
 use super::post::{Done, Made, Post};
+use super::program::OfTenant;
 use super::texts::{DeviceText, LabelText, NameText, TokenText, UsernameText};
 use crate::operations::new_verifier;
 
@@ -44,7 +44,7 @@ pub(super) struct NewDevice {
 /// Create a device. A certificate, a password or a token for it does that too.
 #[utoipa::path(post, path = "/api/v1/devices", params(OfTenant), request_body = NewDevice, responses((status = 201, body = Made<DeviceCreated>)))]
 pub(super) async fn create_device(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, NewDevice { name: DeviceText(name), labels }): Post<NewDevice>,
 ) -> Result<Made<DeviceCreated>, Problem> {
     let of = v1::DeviceName { tenant: tenant.clone(), name: name.clone() };
@@ -88,7 +88,7 @@ fn iterations_default() -> u32 {
 /// Give a username a password, the first or another.
 #[utoipa::path(post, path = "/api/v1/passwords", params(OfTenant), request_body = NewPassword, responses((status = 201, body = Made<PasswordSet>)))]
 pub(super) async fn set_password(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, new): Post<NewPassword>,
 ) -> Result<Made<PasswordSet>, Problem> {
     let NewPassword { username, device, password, client_id, iterations } = new;
@@ -125,7 +125,7 @@ pub(super) struct NewToken {
 /// Give a device a token.
 #[utoipa::path(post, path = "/api/v1/tokens", params(OfTenant), request_body = NewToken, responses((status = 201, body = Made<TokenCreated>)))]
 pub(super) async fn create_token(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, NewToken { device: DeviceText(device), not_after, text }): Post<NewToken>,
 ) -> Result<Made<TokenCreated>, Problem> {
     let (not_after_ms, text) = (not_after.0.unwrap_or_default().0, text.unwrap_or_default().0);

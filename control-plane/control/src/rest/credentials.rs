@@ -8,8 +8,8 @@ use revoq_view::{Authority, Certificate, Device, DeviceDetails, List, Password, 
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
-use super::answer::{Cursor, OfTenant, Page, Path, Query, UpTo, default_tenant};
-use super::program::Program;
+use super::answer::{Cursor, Page, Path, Query, UpTo};
+use super::program::{OfTenant, Program};
 use super::texts::{DeviceText, LabelledText, NameText, given};
 use super::{Answer, Problem, Rest};
 use crate::api::ask;
@@ -27,7 +27,7 @@ pub(super) async fn tenants(State(rest): State<Rest>, Program(caller): Program) 
 pub(super) async fn authorities(
     State(rest): State<Rest>,
     Program(caller): Program,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
 ) -> Answer<List<Authority>> {
     let list = |request| v1::authorities_server::Authorities::list(&rest.api, request);
     let answer = ask(caller, v1::ListAuthoritiesRequest { tenant }, list).await?;
@@ -37,9 +37,6 @@ pub(super) async fn authorities(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct DevicesQuery {
-    #[serde(default = "default_tenant")]
-    #[param(default = "default", pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
-    tenant: String,
     /// With this label, `key=value`.
     #[param(inline)]
     label: Option<LabelledText>,
@@ -54,11 +51,12 @@ pub(super) struct DevicesQuery {
 }
 
 /// Devices, by name.
-#[utoipa::path(get, path = "/api/v1/devices", params(DevicesQuery), responses((status = 200, body = Page<Device>)))]
+#[utoipa::path(get, path = "/api/v1/devices", params(OfTenant, DevicesQuery), responses((status = 200, body = Page<Device>)))]
 pub(super) async fn devices(
     State(rest): State<Rest>,
     Program(caller): Program,
-    Query(DevicesQuery { tenant, label, limit, cursor: Cursor(cursor) }): Query<DevicesQuery>,
+    OfTenant { tenant }: OfTenant,
+    Query(DevicesQuery { label, limit, cursor: Cursor(cursor) }): Query<DevicesQuery>,
 ) -> Answer<Page<Device>> {
     let label = match label {
         None => None,
@@ -80,7 +78,7 @@ pub(super) async fn device(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(name): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
 ) -> Answer<DeviceDetails> {
     let show = |request| v1::devices_server::Devices::show(&rest.api, request);
     let answer = ask(caller, v1::DeviceName { tenant, name }, show).await?;
@@ -90,9 +88,6 @@ pub(super) async fn device(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct CredentialsQuery {
-    #[serde(default = "default_tenant")]
-    #[param(default = "default", pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
-    tenant: String,
     /// Of this device.
     #[serde(default, deserialize_with = "given")]
     #[param(inline)]
@@ -120,11 +115,12 @@ pub(super) struct OfAuthority {
 }
 
 /// Certificates of devices.
-#[utoipa::path(get, path = "/api/v1/certificates", params(CredentialsQuery, OfAuthority), responses((status = 200, body = Page<Certificate>)))]
+#[utoipa::path(get, path = "/api/v1/certificates", params(OfTenant, CredentialsQuery, OfAuthority), responses((status = 200, body = Page<Certificate>)))]
 pub(super) async fn certificates(
     State(rest): State<Rest>,
     Program(caller): Program,
-    Query(CredentialsQuery { tenant, device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
+    OfTenant { tenant }: OfTenant,
+    Query(CredentialsQuery { device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
     Query(OfAuthority { authority }): Query<OfAuthority>,
 ) -> Answer<Page<Certificate>> {
     let message = v1::ListCertificatesRequest {
@@ -153,11 +149,12 @@ pub(super) async fn certificate(
 }
 
 /// Usernames that have a password.
-#[utoipa::path(get, path = "/api/v1/passwords", params(CredentialsQuery), responses((status = 200, body = Page<Password>)))]
+#[utoipa::path(get, path = "/api/v1/passwords", params(OfTenant, CredentialsQuery), responses((status = 200, body = Page<Password>)))]
 pub(super) async fn passwords(
     State(rest): State<Rest>,
     Program(caller): Program,
-    Query(CredentialsQuery { tenant, device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
+    OfTenant { tenant }: OfTenant,
+    Query(CredentialsQuery { device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
 ) -> Answer<Page<Password>> {
     let (state, device) = (number(state), device.unwrap_or_default().0);
     let message = v1::ListPasswordsRequest { tenant, device, state, page_size: limit.0, page_token: cursor };
@@ -167,11 +164,12 @@ pub(super) async fn passwords(
 }
 
 /// Tokens of devices, without their texts.
-#[utoipa::path(get, path = "/api/v1/tokens", params(CredentialsQuery), responses((status = 200, body = Page<Token>)))]
+#[utoipa::path(get, path = "/api/v1/tokens", params(OfTenant, CredentialsQuery), responses((status = 200, body = Page<Token>)))]
 pub(super) async fn tokens(
     State(rest): State<Rest>,
     Program(caller): Program,
-    Query(CredentialsQuery { tenant, device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
+    OfTenant { tenant }: OfTenant,
+    Query(CredentialsQuery { device, state, limit, cursor: Cursor(cursor) }): Query<CredentialsQuery>,
 ) -> Answer<Page<Token>> {
     let (state, device) = (number(state), device.unwrap_or_default().0);
     let message = v1::ListTokensRequest { tenant, device, state, page_size: limit.0, page_token: cursor };

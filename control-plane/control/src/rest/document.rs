@@ -5,7 +5,7 @@ use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn,
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::openapi::{
-    Components, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, ResponseBuilder,
+    Components, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, Required, ResponseBuilder,
     SecurityRequirement,
 };
 
@@ -14,6 +14,8 @@ use super::post::{IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX};
 
 const TOKEN: &str = "token";
 const PROBLEM: &str = "Problem";
+/// Routes for which the parameter `tenant` is not advertised.
+const CLUSTER_WIDE: [&str; 3] = ["/api/v1/settings", "/api/v1/status", "/api/v1/tenants"];
 
 /// What stands in it before the addresses.
 pub(super) fn begin() -> OpenApi {
@@ -45,12 +47,31 @@ pub(super) fn complete(mut document: OpenApi) -> OpenApi {
             get.as_mut().map(may_be_known);
             post.as_mut().map(may_come_again);
         }
+        let is_cluster_wide = CLUSTER_WIDE.iter().any(|prefix| path.starts_with(prefix));
         for operation in [get, put, post, delete].into_iter().flatten() {
+            if !is_cluster_wide {
+                may_be_scoped(operation);
+            }
             let problem = RefOr::Ref(Ref::new(format!("#/components/responses/{PROBLEM}")));
             operation.responses.responses.insert("default".to_owned(), problem);
         }
     }
     document
+}
+
+/// Documents `tenant` on routes that would otherwise cover every tenant.
+fn may_be_scoped(operation: &mut Operation) {
+    let name = ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[a-z0-9][a-z0-9._-]{0,63}$"));
+    let scope = ParameterBuilder::new()
+        .name("tenant")
+        .parameter_in(ParameterIn::Query)
+        .required(Required::False)
+        .description(Some("Limits the request to this tenant. Defaults to all that the token has access to."))
+        .schema(Some(name));
+    let parameters = operation.parameters.get_or_insert_default();
+    if !parameters.iter().any(|known| matches!(known, RefOr::T(known) if known.name == "tenant")) {
+        parameters.push(scope.build().into());
+    }
 }
 
 /// What is read has a tag.

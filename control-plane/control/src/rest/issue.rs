@@ -10,8 +10,9 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::Problem;
-use super::answer::{OfTenant, Query, Ttl};
+use super::answer::Ttl;
 use super::post::{Asker, Done, Made, Post};
+use super::program::OfTenant;
 use super::texts::{CommonNameText, DeviceText, NameText, PemText};
 
 /// What a new certificate is to say.
@@ -40,7 +41,7 @@ pub(super) struct NewCertificate {
 /// Issue a certificate.
 #[utoipa::path(post, path = "/api/v1/certificates", params(OfTenant), request_body = NewCertificate, responses((status = 201, body = Made<Issued>)))]
 pub(super) async fn issue_certificate(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, new): Post<NewCertificate>,
 ) -> Result<Made<Issued>, Problem> {
     let NewCertificate {
@@ -96,7 +97,7 @@ pub(super) struct ForeignCertificate {
 /// Accept a certificate as it is, self-signed ones included.
 #[utoipa::path(post, path = "/api/v1/certificates/register", params(OfTenant), request_body = ForeignCertificate, responses((status = 201, body = Made<Issued>)))]
 pub(super) async fn register_certificate(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, new): Post<ForeignCertificate>,
 ) -> Result<Made<Issued>, Problem> {
     let ForeignCertificate { device: DeviceText(device), certificate: PemText(certificate) } = new;

@@ -18,9 +18,9 @@ use serde::Deserialize;
 use tonic::Status;
 use utoipa::{IntoParams, ToSchema};
 
-use super::answer::{Body, OfTenant, Query, default_tenant};
+use super::answer::{Body, Query};
 use super::post::IDEMPOTENCY_KEY;
-use super::program::Program;
+use super::program::{OfTenant, Program};
 use super::{Answer, Problem, Rest};
 use crate::api::ask;
 use crate::error::Error;
@@ -31,9 +31,6 @@ const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Followed {
-    #[serde(default = "default_tenant")]
-    #[param(default = "default", pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
-    tenant: String,
     /// All that this device publishes.
     device: Option<String>,
     /// All to topics that this topic filter matches, such as `site/+/state`.
@@ -41,7 +38,7 @@ pub(super) struct Followed {
 }
 
 impl Followed {
-    fn of(self) -> Result<v1::FollowRequest, Error> {
+    fn of(self, tenant: String) -> Result<v1::FollowRequest, Error> {
         let of = match (self.device, self.filter) {
             (Some(device), None) => Of::Device(device),
             (None, Some(filter)) => Of::Filter(filter),
@@ -50,7 +47,7 @@ impl Followed {
                 return Err(Error::invalid("device", device.unwrap_or_default(), remedy));
             }
         };
-        Ok(v1::FollowRequest { tenant: self.tenant, of: Some(of) })
+        Ok(v1::FollowRequest { tenant, of: Some(of) })
     }
 }
 
@@ -58,14 +55,15 @@ impl Followed {
 ///
 /// Each message is an event `message`. An event `nodes` comes first, and names the broker nodes whose clients are not
 /// followed. An event `left_out` says how many messages came faster than they are shown.
-#[utoipa::path(get, path = "/api/v1/messages", params(Followed),
+#[utoipa::path(get, path = "/api/v1/messages", params(OfTenant, Followed),
     responses((status = 200, body = FollowedMessage, content_type = "text/event-stream")))]
 pub(super) async fn follow(
     State(rest): State<Rest>,
     Program(caller): Program,
+    OfTenant { tenant }: OfTenant,
     Query(followed): Query<Followed>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
-    let updates = ask(caller, followed.of()?, |request| rest.api.follow(request)).await?;
+    let updates = ask(caller, followed.of(tenant)?, |request| rest.api.follow(request)).await?;
     Ok(Sse::new(updates.map(event)).keep_alive(KeepAlive::new().interval(SIGN_OF_LIFE)))
 }
 
@@ -123,7 +121,7 @@ impl NewMessage {
 pub(super) async fn publish(
     State(rest): State<Rest>,
     Program(caller): Program,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     headers: HeaderMap,
     Body(mut message): Body<NewMessage>,
 ) -> Answer<PublishedMessage> {

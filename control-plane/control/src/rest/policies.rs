@@ -8,9 +8,9 @@ use revoq_view::{Change, Clients, List, Policy};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::answer::{OfTenant, Path, Query};
+use super::answer::Path;
 use super::post::{Made, Post};
-use super::program::Program;
+use super::program::{OfTenant, Program};
 use super::texts::NameText;
 use super::{Answer, Problem, Rest};
 use crate::api::ask;
@@ -20,7 +20,7 @@ use crate::api::ask;
 pub(super) async fn policies(
     State(rest): State<Rest>,
     Program(caller): Program,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
 ) -> Answer<List<Policy>> {
     let message = v1::ListPoliciesRequest { tenant };
     let answer = ask(caller, message, |request| Policies::list(&rest.api, request)).await?;
@@ -33,7 +33,7 @@ pub(super) async fn policy(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(name): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
 ) -> Answer<Policy> {
     let message = v1::PolicyName { tenant, name };
     Ok(Json(ask(caller, message, |request| Policies::show(&rest.api, request)).await?.into()))
@@ -63,7 +63,7 @@ struct Beside {
 /// Make a policy, or replace the statements of the one of that name.
 #[utoipa::path(post, path = "/api/v1/policies", params(OfTenant), request_body = NewPolicy, responses((status = 201, body = Made<Change>)))]
 pub(super) async fn apply_policy(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, NewPolicy { name: NameText(name), text, clients, beside }): Post<NewPolicy>,
 ) -> Result<Made<Change>, Problem> {
     let clients = clients.map(wire).transpose()?;
@@ -83,7 +83,7 @@ fn wire(clients: Clients) -> Result<v1::PolicyClients, Problem> {
 #[utoipa::path(post, path = "/api/v1/policies/{name}/attach", params(("name" = inline(NameText), Path), OfTenant), request_body = Clients, responses((status = 200, body = Made<Change>)))]
 pub(super) async fn attach_policy(
     Path(policy): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, clients): Post<Clients>,
 ) -> Answer<Made<Change>> {
     let message = v1::AttachPolicyRequest { tenant, policy, clients: Some(wire(clients)?), detach: false };
@@ -94,7 +94,7 @@ pub(super) async fn attach_policy(
 #[utoipa::path(post, path = "/api/v1/policies/{name}/detach", params(("name" = inline(NameText), Path), OfTenant), request_body = Clients, responses((status = 200, body = Made<Change>)))]
 pub(super) async fn detach_policy(
     Path(policy): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Post(asker, clients): Post<Clients>,
 ) -> Answer<Made<Change>> {
     let message = v1::AttachPolicyRequest { tenant, policy, clients: Some(wire(clients)?), detach: true };
@@ -107,7 +107,7 @@ pub(super) async fn delete_policy(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(name): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
 ) -> Answer<Change> {
     let message = v1::PolicyName { tenant, name };
     Ok(Json(ask(caller, message, |request| Policies::delete(&rest.api, request)).await?.into()))

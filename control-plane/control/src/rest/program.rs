@@ -2,18 +2,27 @@
 
 use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{Method, StatusCode, header};
+use revoq_credentials::TenantName;
+use serde::Deserialize;
+use utoipa::IntoParams;
 
+use super::answer::Query;
 use super::{Problem, Rest};
 use crate::access::Caller;
+use crate::error::Error;
 
-/// The caller of a request.
+/// The caller of a request, limited to the tenant that `?tenant=` names. Every route authenticates through this.
+#[derive(Clone)]
 pub(super) struct Program(pub(super) Caller);
 
 impl FromRequestParts<Rest> for Program {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, rest: &Rest) -> Result<Program, Problem> {
+        if let Some(known) = parts.extensions.get::<Program>() {
+            return Ok(known.clone());
+        }
         let given = parts.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let token = given
             .and_then(|given| given.split_once(' '))
@@ -27,6 +36,39 @@ impl FromRequestParts<Rest> for Program {
         if let Some(path) = parts.extensions.get::<MatchedPath>() {
             rest.metrics.call(&format!("rest/{} {}", parts.method, path.as_str()));
         }
-        Ok(Program(caller))
+        let program = Program(caller.limited_to(requested_tenant(parts, rest).await?));
+        parts.extensions.insert(program.clone());
+        Ok(program)
+    }
+}
+
+#[derive(Deserialize)]
+struct Requested {
+    tenant: Option<String>,
+}
+
+async fn requested_tenant(parts: &mut Parts, rest: &Rest) -> Result<Option<TenantName>, Problem> {
+    let Query(Requested { tenant }) = Query::from_request_parts(parts, rest).await?;
+    // An empty value is often an unset variable, which must not widen a change to the whole cluster.
+    let tenant = tenant.filter(|name| !name.is_empty() || parts.method != Method::GET);
+    Ok(tenant.map(|name| name.parse()).transpose().map_err(Error::from)?)
+}
+
+/// The tenant of a route that always concerns exactly one.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct OfTenant {
+    /// Defaults to the tenant that the token is bound to, or else to `default`.
+    #[param(required = false, pattern = "^[a-z0-9][a-z0-9._-]{0,63}$")]
+    pub(super) tenant: String,
+}
+
+impl FromRequestParts<Rest> for OfTenant {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, rest: &Rest) -> Result<OfTenant, Problem> {
+        let Program(caller) = Program::from_request_parts(parts, rest).await?;
+        let Query(Requested { tenant }) = Query::from_request_parts(parts, rest).await?;
+        Ok(OfTenant { tenant: tenant.unwrap_or_else(|| caller.default_tenant().to_string()) })
     }
 }

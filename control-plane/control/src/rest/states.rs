@@ -11,8 +11,8 @@ use revoq_view::{Target, TransitionResult};
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
-use super::answer::{Body, OfTenant, Path, Query};
-use super::program::Program;
+use super::answer::{Body, Path, Query};
+use super::program::{OfTenant, Program};
 use super::{Answer, Problem, Rest};
 use crate::access::Caller;
 use crate::api::ask;
@@ -90,7 +90,7 @@ pub(super) async fn put_device_state(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(name): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Query(DryRun { dry_run }): Query<DryRun>,
     Body(wanted): Body<PutState>,
 ) -> Answer<TransitionResult> {
@@ -116,7 +116,7 @@ pub(super) async fn put_password_state(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(username): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Query(DryRun { dry_run }): Query<DryRun>,
     Body(wanted): Body<PutState>,
 ) -> Answer<TransitionResult> {

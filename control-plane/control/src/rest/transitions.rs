@@ -9,8 +9,9 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use super::Answer;
-use super::answer::{OfTenant, Query};
+use super::answer::Query;
 use super::post::{Done, Made, Post};
+use super::program::OfTenant;
 use super::states::{DryRun, PutState, Reason, Wanted, result, wire};
 use super::texts::{DeviceText, IdText, LabelledText, NameText, UsernameText};
 use crate::error::Error;
@@ -120,7 +121,7 @@ fn issuer(text: &str) -> Result<IssuerName, Error> {
 /// Change the state of whatever a selector names.
 #[utoipa::path(post, path = "/api/v1/transitions", params(OfTenant, DryRun), request_body = NewTransition, responses((status = 200, body = Made<TransitionResult>)))]
 pub(super) async fn transition(
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     Query(DryRun { dry_run }): Query<DryRun>,
     Post(asker, new): Post<NewTransition>,
 ) -> Answer<Made<TransitionResult>> {

@@ -165,11 +165,13 @@ async fn who_may_not_is_told_so_and_the_audit_log_too() -> Result<()> {
     let (code, refused) = auditor.ask(0, "PUT", "/api/v1/devices/pump/state", suspended()).await?;
     ensure!(code == 403 && refused["status"] == 403, "{refused}");
     let other = Program::create(&replicas, "other", v1::Role::Operator, "acme").await?;
-    let (code, refused) = other.get(0, "/api/v1/devices/pump").await?;
+    let (code, refused) = other.get(0, "/api/v1/devices/pump?tenant=default").await?;
     ensure!(code == 403, "{refused}");
-    let (code, refused) = other.ask(0, "POST", "/api/v1/devices", Some(json!({"name": "valve"}))).await?;
+    let (code, refused) =
+        other.ask(0, "POST", "/api/v1/devices?tenant=default", Some(json!({"name": "valve"}))).await?;
     ensure!(code == 403, "{refused}");
-    let (code, refused) = other.ask(0, "PUT", "/api/v1/devices/pump/state", suspended()).await?;
+    let (code, refused) =
+        other.ask(0, "PUT", "/api/v1/devices/pump/state?tenant=default", suspended()).await?;
     ensure!(code == 403, "{refused}");
     for action in ["Devices/Show", "Devices/Create", "Credentials/Transition"] {
         until("the refusal is in the audit log", async || {

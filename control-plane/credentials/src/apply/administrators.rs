@@ -2,7 +2,7 @@
 
 use crate::keys;
 use crate::limits::ADMINISTRATORS_MAX;
-use crate::names::AdministratorName;
+use crate::names::{AdministratorName, TenantName};
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, expect_found};
 use crate::records::{Administrator, Role, shown_in_log};
@@ -10,9 +10,29 @@ use crate::transaction::{Draft, Transaction};
 
 use super::{Done, check_limit, tenants};
 
+/// Adds an administrator whose name must be unique in the cluster.
 pub(super) fn add(transaction: &mut Transaction<'_>, administrator: &Administrator) -> Result<Done, Error> {
+    let namesake = query::administrators_named(transaction, &administrator.name)?.pop();
+    insert(transaction, administrator, namesake.as_ref())
+}
+
+/// Adds an administrator whose name must be unique within its tenant.
+pub(super) fn add_within(
+    transaction: &mut Transaction<'_>,
+    administrator: &Administrator,
+) -> Result<Done, Error> {
+    let namesake =
+        query::administrator_within(transaction, administrator.tenant.as_ref(), &administrator.name)?;
+    insert(transaction, administrator, namesake.as_ref())
+}
+
+fn insert(
+    transaction: &mut Transaction<'_>,
+    administrator: &Administrator,
+    conflict: Option<&Administrator>,
+) -> Result<Done, Error> {
     let Administrator { name, role, fingerprint, not_after, tenant, shows } = administrator;
-    if transaction.exists(&keys::administrator(name))? {
+    if conflict.is_some() {
         let remedy = "remove it first, or give another name";
         return Err(Refusal::exists("administrator", name, remedy).into());
     }
@@ -26,7 +46,11 @@ pub(super) fn add(transaction: &mut Transaction<'_>, administrator: &Administrat
     let there_are = query::counts(transaction)?.administrators;
     let remedy = "remove administrators that are not needed";
     check_limit("administrators_max", there_are, ADMINISTRATORS_MAX, remedy)?;
-    transaction.put(keys::administrator(name), administrator);
+    let key = match transaction.exists(&keys::administrator(name))? {
+        false => keys::administrator(name),
+        true => keys::administrator_within(name, tenant.as_ref()),
+    };
+    transaction.put(key, administrator);
     transaction.put(keys::administrator_fingerprint(fingerprint), name);
     transaction.count(|counts| counts.administrators += 1)?;
     transaction.entries.push(Draft {
@@ -38,14 +62,28 @@ pub(super) fn add(transaction: &mut Transaction<'_>, administrator: &Administrat
     Ok(Done::one())
 }
 
+/// Removes the administrator that holds the name in the whole cluster.
 pub(super) fn remove(transaction: &mut Transaction<'_>, name: &AdministratorName) -> Result<Done, Error> {
-    let found = query::administrator(transaction, name)?;
-    let administrator = expect_found(found, "administrator", name.as_str())?;
+    let found = query::row(transaction, &keys::administrator(name))?;
+    delete(transaction, &expect_found(found, "administrator", name.as_str())?)
+}
+
+pub(super) fn remove_within(
+    transaction: &mut Transaction<'_>,
+    tenant: Option<&TenantName>,
+    name: &AdministratorName,
+) -> Result<Done, Error> {
+    let found = query::administrator_within(transaction, tenant, name)?;
+    delete(transaction, &expect_found(found, "administrator", name.as_str())?)
+}
+
+fn delete(transaction: &mut Transaction<'_>, administrator: &Administrator) -> Result<Done, Error> {
+    let name = &administrator.name;
     let others = query::administrators(transaction)?;
     let able = |other: &&Administrator| {
         administers(other) && other.not_after >= transaction.time && other.name != *name
     };
-    if administers(&administrator) && !others.iter().any(|other| able(&other)) {
+    if administers(administrator) && !others.iter().any(|other| able(&other)) {
         return Err(Refusal::precondition(
             format!("administrator {name}"),
             "is the last of its role with a valid certificate",
@@ -53,7 +91,9 @@ pub(super) fn remove(transaction: &mut Transaction<'_>, name: &AdministratorName
         )
         .into());
     }
-    transaction.delete(keys::administrator(name));
+    let qualified = keys::administrator_within(name, administrator.tenant.as_ref());
+    let key = if transaction.exists(&qualified)? { qualified } else { keys::administrator(name) };
+    transaction.delete(key);
     transaction.delete(keys::administrator_fingerprint(&administrator.fingerprint));
     transaction.count(|counts| counts.administrators -= 1)?;
     let before = administrator.role.to_string();

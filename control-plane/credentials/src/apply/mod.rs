@@ -132,6 +132,12 @@ fn carry_out(transaction: &mut Transaction<'_>, operation: &Operation) -> Result
         Operation::RemoveNode { node } => nodes::remove(transaction, *node),
         Operation::AddAdministrator { administrator } => administrators::add(transaction, administrator),
         Operation::RemoveAdministrator { name } => administrators::remove(transaction, name),
+        Operation::AddAdministratorWithin { administrator } => {
+            administrators::add_within(transaction, administrator)
+        }
+        Operation::RemoveAdministratorWithin { tenant, name } => {
+            administrators::remove_within(transaction, tenant.as_ref(), name)
+        }
         Operation::RotateTicketKeys { keys } => settings::rotate_ticket_keys(transaction, keys),
         Operation::RecordRefusal { subject, code, detail, .. } => {
             let (subject, outcome, detail) = (subject.clone(), code.clone(), detail.clone());

@@ -328,12 +328,21 @@ pub fn node_by_fingerprint(
     id.map_or(Ok(None), |id| node(reader, id))
 }
 
-/// An administrator.
-pub fn administrator(
+/// The administrator of this name that is bound to `tenant`, or the cluster-wide one for `None`.
+pub fn administrator_within(
     reader: &dyn Reader,
+    tenant: Option<&TenantName>,
     name: &AdministratorName,
 ) -> Result<Option<Administrator>, ReadError> {
-    row(reader, &keys::administrator(name))
+    Ok(administrators_named(reader, name)?.into_iter().find(|one| one.tenant.as_ref() == tenant))
+}
+
+/// All administrators of this name: at most one per tenant, and one cluster-wide.
+pub fn administrators_named(
+    reader: &dyn Reader,
+    name: &AdministratorName,
+) -> Result<Vec<Administrator>, ReadError> {
+    rows(reader, keys::administrator(name), usize::try_from(ADMINISTRATORS_MAX).unwrap_or(usize::MAX))
 }
 
 /// The administrator with this certificate.
@@ -342,7 +351,8 @@ pub fn administrator_by_fingerprint(
     fingerprint: &Fingerprint,
 ) -> Result<Option<Administrator>, ReadError> {
     let name: Option<AdministratorName> = row(reader, &keys::administrator_fingerprint(fingerprint))?;
-    name.map_or(Ok(None), |name| administrator(reader, &name))
+    let Some(name) = name else { return Ok(None) };
+    Ok(administrators_named(reader, &name)?.into_iter().find(|one| one.fingerprint == *fingerprint))
 }
 
 /// All administrators, by name.

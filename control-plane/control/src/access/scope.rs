@@ -1,0 +1,103 @@
+//! Tenant scope: what a call that is limited to one tenant may reach.
+//!
+//! Each transport passes the requested tenant to [`Caller::limited_to`], and [`Caller::scope`] resolves it. Operations get
+//! the result from their [`Permit`](super::Permit), which is granted only for a [`Reach`] within the scope.
+
+use revoq_credentials::{State, TenantName, query};
+use revoq_rows::Reader;
+
+use super::Caller;
+use crate::error::Error;
+
+/// The part of the cluster that an operation reads or changes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Reach<'a> {
+    /// Every tenant: settings, nodes, backups.
+    Cluster,
+    /// The contents of a tenant.
+    Tenant(&'a TenantName),
+    /// The existence or state of a tenant, which its own administrators cannot change.
+    TenantItself(&'a TenantName),
+    /// Anything within the scope. The operation filters by [`Permit::tenant`](super::Permit::tenant).
+    Visible,
+    /// As `Visible`, for cluster-wide callers only.
+    Infrastructure,
+}
+
+/// The kind of administrator that `reach` requires, if the caller's binding to a tenant rules it out.
+pub(super) fn required_administrator(caller: &Caller, reach: Reach<'_>) -> Option<String> {
+    let own = caller.bound_to()?;
+    let named = match reach {
+        Reach::Cluster | Reach::TenantItself(_) | Reach::Infrastructure => {
+            return Some("an administrator of the whole cluster".to_owned());
+        }
+        Reach::Tenant(tenant) => Some(tenant),
+        Reach::Visible => None,
+    };
+    let other = named.into_iter().chain(caller.requested()).find(|tenant| *tenant != own)?;
+    Some(format!("an administrator of tenant {other}"))
+}
+
+/// Rejects a request that reaches beyond the tenant that the call asked to be limited to.
+pub(super) fn check_requested(caller: &Caller, reach: Reach<'_>) -> Result<(), Error> {
+    let Some(requested) = caller.requested() else { return Ok(()) };
+    let remedy = match reach {
+        Reach::Cluster => "this operation applies to the whole cluster; leave the tenant out".to_owned(),
+        Reach::Tenant(named) | Reach::TenantItself(named) if named != requested => {
+            format!("the request also names tenant {named}; name only one of them")
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::invalid("tenant", requested, remedy))
+}
+
+/// Rejects the administrators and API tokens of a tenant that is suspended, revoked or deleted.
+pub(crate) fn check_tenant_active(reader: &dyn Reader, caller: &Caller) -> Result<(), Error> {
+    let Some(own) = caller.bound_to() else { return Ok(()) };
+    let state = query::tenant(reader, own)?.map_or(State::Deleted, |tenant| tenant.status.state);
+    if !state.is_denied() {
+        return Ok(());
+    }
+    Err(Error::Forbidden(format!(
+        "tenant {own} is {state}, so its administrators and API tokens are rejected; contact a cluster administrator"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use revoq_credentials::Role;
+
+    use super::*;
+
+    #[test]
+    fn binding_and_requested_tenant_limit_the_reach() {
+        let [a, b] = ["a", "b"].map(|name| name.parse::<TenantName>().expect("a name"));
+        let reaches = [
+            Reach::Visible,
+            Reach::Tenant(&a),
+            Reach::Tenant(&b),
+            Reach::TenantItself(&a),
+            Reach::TenantItself(&b),
+            Reach::Infrastructure,
+            Reach::Cluster,
+        ];
+        for (bound, requested, expected) in [
+            (None, None, [true; 7]),
+            (None, Some(&a), [true, true, false, true, false, true, false]),
+            (Some(&a), None, [true, true, false, false, false, false, false]),
+            (Some(&a), Some(&a), [true, true, false, false, false, false, false]),
+            (Some(&a), Some(&b), [false; 7]),
+        ] {
+            let caller = Caller::Administrator {
+                name: "olga".parse().expect("a name"),
+                role: Role::Administrator,
+                tenant: bound.cloned(),
+                requested: requested.cloned(),
+            };
+            let is_allowed = |reach| {
+                required_administrator(&caller, reach).is_none() && check_requested(&caller, reach).is_ok()
+            };
+            assert_eq!(reaches.map(is_allowed), expected, "{caller:?}");
+        }
+    }
+}
