@@ -1,11 +1,14 @@
 //! Calls to the control plane: fail-over, time limits, and what to show meanwhile.
 use std::time::Duration;
 
+use revoq_credentials::TenantName;
 use revoq_proto::client::{ControlChannel, Options, Persistence};
 use revoq_proto::context::Bundle;
 use revoq_proto::secret::{Secret, Sharers};
+use revoq_proto::v1::cluster_client::ClusterClient;
+use revoq_proto::{TENANT_SCOPE, v1};
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::error::Error;
 use crate::progress::Progress;
@@ -16,6 +19,7 @@ pub struct Api {
     bundle: Bundle,
     timeout: Duration,
     is_quiet: bool,
+    scope: Option<TenantName>,
 }
 
 /// The way to replicas for who shares their secret and has no certificate.
@@ -33,13 +37,45 @@ impl Api {
     /// [`Error::Input`] for an identity or an address that cannot be used.
     pub fn new(bundle: Bundle, timeout: Duration) -> Result<Api, Error> {
         let channel = ControlChannel::new(&bundle.endpoints, &bundle.identity().into(), Options::default())?;
-        Ok(Api { channel, bundle, timeout, is_quiet: false })
+        Ok(Api { channel, bundle, timeout, is_quiet: false, scope: None })
     }
 
     /// The same for a command that makes many calls and shows its own progress.
     #[must_use]
     pub fn quiet(self) -> Api {
         Api { is_quiet: true, ..self }
+    }
+
+    /// The same, with every call limited to a tenant.
+    #[must_use]
+    pub fn limited_to(self, scope: Option<TenantName>) -> Api {
+        Api { scope, ..self }
+    }
+
+    /// The tenant that the control plane limits these calls to. Replicas of earlier releases report none.
+    pub(crate) async fn confirmed_scope(&self) -> Result<Option<TenantName>, Error> {
+        // Every response carries the scope, and this call needs neither a role nor a quorum.
+        let call = |channel, request| async move {
+            let response = match ClusterClient::new(channel).root(request).await {
+                Err(status) if status.code() == Code::Unimplemented => return Ok(Response::new(None)),
+                response => response?,
+            };
+            let scope =
+                response.metadata().get(TENANT_SCOPE).and_then(|name| name.to_str().ok()?.parse().ok());
+            Ok(Response::new(scope))
+        };
+        self.read(v1::ClusterRootRequest {}, call).await
+    }
+
+    /// Call before a change whose request does not name the tenant: an earlier release would apply it to all tenants.
+    pub(crate) async fn expect_scope(&self) -> Result<(), Error> {
+        if self.scope.is_none() || self.confirmed_scope().await?.is_some() {
+            return Ok(());
+        }
+        Err(Error::from(Status::failed_precondition(
+            "nothing changed: this replica is too old to limit the command to a tenant; upgrade it, or leave out --tenant \
+             and REVOQ_TENANT to act on every tenant",
+        )))
     }
 
     /// The context in use.
@@ -67,7 +103,7 @@ impl Api {
     pub async fn read<M, T, F, R>(&self, request: M, call: F) -> Result<T, Error>
     where
         M: Clone,
-        F: Fn(Channel, M) -> R,
+        F: Fn(Channel, Request<M>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
         // Half of the time for one replica leaves the other half for the next.
@@ -82,7 +118,7 @@ impl Api {
     pub async fn change<M, T, F, R>(&self, request: M, call: F) -> Result<T, Error>
     where
         M: Clone,
-        F: Fn(Channel, M) -> R,
+        F: Fn(Channel, Request<M>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
         let persistence = Persistence::CHANGE.with_answer_timeout(self.timeout);
@@ -92,12 +128,23 @@ impl Api {
     async fn call<M, T, F, R>(&self, persistence: Persistence, request: M, call: F) -> Result<T, Error>
     where
         M: Clone,
-        F: Fn(Channel, M) -> R,
+        F: Fn(Channel, Request<M>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
         let _progress = (!self.is_quiet).then(|| Progress::spinner("waiting for the control plane"));
         let persistence = persistence.with_patience(self.timeout);
-        let answer = self.channel.call(persistence, |channel| call(channel, request.clone())).await?;
+        let answer =
+            self.channel.call(persistence, |channel| call(channel, self.scoped(request.clone()))).await?;
         Ok(answer.into_inner())
+    }
+
+    fn scoped<M>(&self, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        if let Some(tenant) = &self.scope {
+            request
+                .metadata_mut()
+                .insert(TENANT_SCOPE, tenant.as_str().parse().expect("tenant names are ASCII"));
+        }
+        request
     }
 }

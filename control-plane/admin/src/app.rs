@@ -1,13 +1,18 @@
 //! What every command works with.
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use revoq_credentials::{NameError, TenantName};
 
 use crate::api::Api;
-use crate::cli::Global;
+use crate::cli::{Command, Global};
 use crate::contexts;
 use crate::error::Error;
 use crate::screen::Screen;
 use crate::view::printable;
+
+const TENANT_VARIABLE: &str = "REVOQ_TENANT";
 
 /// One run of `revoqctl`.
 pub struct App<'a> {
@@ -15,12 +20,51 @@ pub struct App<'a> {
     pub screen: Screen<'a>,
     notes: &'a mut dyn Write,
     global: Global,
+    /// The tenant that every call of the command is limited to.
+    scope: Option<TenantName>,
+    /// The tenant that the caller is bound to, once the control plane has been asked.
+    own_tenant: OnceLock<Option<TenantName>>,
 }
 
 impl<'a> App<'a> {
     /// Results go to `out`, remarks to `notes`.
     pub fn new(global: Global, out: &'a mut dyn Write, notes: &'a mut dyn Write) -> App<'a> {
-        App { screen: Screen::new(out, global.output), notes, global }
+        App {
+            screen: Screen::new(out, global.output),
+            notes,
+            global,
+            scope: None,
+            own_tenant: OnceLock::new(),
+        }
+    }
+
+    /// Takes the scope from `--tenant` or `REVOQ_TENANT`. Cluster-wide commands reject the flag and ignore the variable.
+    pub(crate) fn choose_scope(&mut self, command: &Command) -> Result<(), Error> {
+        self.scope = match (self.global.tenant.clone(), command.is_cluster_wide()) {
+            (Some(_), true) => {
+                return Err(Error::Usage("--tenant does not apply to this command; leave it out".to_owned()));
+            }
+            (None, false) => tenant_from_environment()?,
+            (given, _) => given,
+        };
+        Ok(())
+    }
+
+    /// The tenant that the command is limited to: the one given, or else the caller's own. `None`: the whole cluster.
+    pub(crate) async fn scope(&self) -> Result<Option<TenantName>, Error> {
+        if self.scope.is_some() {
+            return Ok(self.scope.clone());
+        }
+        if let Some(own) = self.own_tenant.get() {
+            return Ok(own.clone());
+        }
+        let own = self.api()?.confirmed_scope().await?;
+        Ok(self.own_tenant.get_or_init(|| own).clone())
+    }
+
+    /// The tenant of a command that needs exactly one.
+    pub(crate) async fn tenant(&self) -> Result<TenantName, Error> {
+        Ok(self.scope().await?.unwrap_or_default())
     }
 
     /// The options of every command.
@@ -60,6 +104,11 @@ impl<'a> App<'a> {
         if !self.global.endpoint.is_empty() {
             bundle.endpoints.clone_from(&self.global.endpoint);
         }
-        Api::new(bundle, self.global.timeout)
+        Ok(Api::new(bundle, self.global.timeout)?.limited_to(self.scope.clone()))
     }
+}
+
+fn tenant_from_environment() -> Result<Option<TenantName>, Error> {
+    let invalid = |error: NameError| Error::value(TENANT_VARIABLE, &error.value, error.rule);
+    std::env::var_os(TENANT_VARIABLE).map(|name| name.to_string_lossy().parse().map_err(invalid)).transpose()
 }

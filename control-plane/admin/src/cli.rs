@@ -3,6 +3,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use revoq_credentials::TenantName;
 
 use crate::commands::{
     access, administrator, audit, authority, certificate, cluster, completion, context, device, message,
@@ -38,6 +39,11 @@ pub struct Global {
     /// Ask these replicas instead of those of the context; repeatable
     #[arg(long, global = true, value_name = "HOST:PORT")]
     pub endpoint: Vec<String>,
+    /// Limit the command to this tenant [env: REVOQ_TENANT] [default: your own tenant; for cluster administrators,
+    /// `default` where a tenant is needed and all tenants otherwise]
+    #[arg(long, global = true, value_name = "NAME")]
+    #[expect(clippy::doc_markdown, reason = "this is help text")]
+    pub tenant: Option<TenantName>,
     /// Format of the results: table, json or yaml
     #[arg(
         long,
@@ -98,6 +104,25 @@ pub enum Command {
     Audit(audit::Command),
     Watch(watch::WatchArgs),
     Completion(completion::CompletionArgs),
+}
+
+impl Command {
+    /// Whether it concerns the cluster or `revoqctl` itself, so that a tenant does not apply.
+    #[must_use]
+    pub fn is_cluster_wide(&self) -> bool {
+        matches!(
+            self,
+            Command::Context(_)
+                | Command::Cluster(_)
+                | Command::Node(_)
+                | Command::Console
+                | Command::Tenant(_)
+                | Command::Setting(_)
+                | Command::Audit(audit::Command::Verify(_) | audit::Command::Replay(_))
+                | Command::Watch(_)
+                | Command::Completion(_)
+        )
+    }
 }
 
 #[cfg(test)]

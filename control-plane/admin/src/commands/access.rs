@@ -2,7 +2,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use revoq_credentials::{AdministratorName, TenantName};
+use revoq_credentials::AdministratorName;
 use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 
@@ -17,6 +17,8 @@ use crate::view::{AccessCreated, Administrator, List};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Let a program in, with a token that is shown this once
+    ///
+    /// With --tenant the token is bound to that tenant; otherwise it has the same reach as you.
     Create(CreateArgs),
     /// List the programs
     List,
@@ -35,9 +37,6 @@ pub struct CreateArgs {
     /// What it may do
     #[arg(long, value_enum)]
     role: Role,
-    /// Let it see and change this tenant alone [default: the whole cluster]
-    #[arg(long)]
-    tenant: Option<TenantName>,
     /// For how long, at most a year [default: 90d]
     #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
     ttl: Option<Duration>,
@@ -55,24 +54,35 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             answer.administrators.retain(|one| one.by_token);
             app.screen.list(&List::<Administrator>::new(answer.revision, answer.administrators))
         }
-        Command::Remove { name } => {
-            // Whoever means a program does not remove a person of that name.
-            let answer = administrator::all(app).await?;
-            if !answer.administrators.iter().any(|one| one.by_token && one.name == name.as_str()) {
-                let remedy = "`revoqctl access list` shows them";
-                return Err(Error::NotFound { what: "program", value: name.to_string(), remedy });
-            }
-            administrator::remove(app, &name).await
-        }
+        Command::Remove { name } => remove(app, &name).await,
     }
 }
 
+/// Removes an API token, and never a person of the same name.
+async fn remove(app: &mut App<'_>, name: &AdministratorName) -> Result<(), Error> {
+    let mut tokens = administrator::all(app).await?.administrators;
+    let namesakes = tokens.iter().filter(|one| one.name == name.as_str()).count();
+    tokens.retain(|one| one.by_token && one.name == name.as_str());
+    let api = match tokens.as_slice() {
+        [] => {
+            let remedy = "`revoqctl access list` shows them";
+            return Err(Error::NotFound { what: "program", value: name.to_string(), remedy });
+        }
+        // Without its tenant, the name could mean a cluster-wide person.
+        [only] if namesakes > 1 => app.api()?.limited_to(only.tenant.parse().ok()),
+        [_] => app.api()?,
+        several if several.iter().any(|token| token.tenant.is_empty()) => app.api()?,
+        _ => return Err(Error::Usage(format!("several tenants have an API token {name}: give --tenant"))),
+    };
+    administrator::remove(app, &api, name).await
+}
+
 async fn create(app: &mut App<'_>, arguments: CreateArgs) -> Result<(), Error> {
-    let CreateArgs { name, role, tenant, ttl } = arguments;
+    let CreateArgs { name, role, ttl } = arguments;
     let request = v1::CreateAccessRequest {
         name: name.to_string(),
         role: v1::Role::from(role).into(),
-        tenant: tenant.map(|tenant| tenant.to_string()).unwrap_or_default(),
+        tenant: app.scope().await?.map(|tenant| tenant.to_string()).unwrap_or_default(),
         ttl_ms: ttl_ms(ttl),
     };
     let call =

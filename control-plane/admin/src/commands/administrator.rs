@@ -3,12 +3,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use revoq_credentials::{AdministratorName, TenantName};
+use revoq_credentials::AdministratorName;
 use revoq_proto::context::Bundle;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 
+use crate::api::Api;
 use crate::app::App;
 use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
@@ -20,6 +21,8 @@ use crate::view::{Administrator, Change, List};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Issue a certificate to an administrator, as a bundle that `revoqctl --context` takes
+    ///
+    /// With --tenant the administrator is bound to that tenant; otherwise it has the same reach as you.
     Issue(IssueArgs),
     /// List the administrators
     List,
@@ -38,9 +41,6 @@ pub struct IssueArgs {
     /// What it may do
     #[arg(long, value_enum)]
     pub role: Role,
-    /// Let it see and change this tenant alone [default: the whole cluster]
-    #[arg(long)]
-    pub tenant: Option<TenantName>,
     /// For how long [default: the control plane's]
     #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
     pub ttl: Option<Duration>,
@@ -95,7 +95,10 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             let answer = all(app).await?;
             app.screen.list(&List::<Administrator>::new(answer.revision, answer.administrators))
         }
-        Command::Remove { name } => remove(app, &name).await,
+        Command::Remove { name } => {
+            let api = app.api()?;
+            remove(app, &api, &name).await
+        }
     }
 }
 
@@ -104,10 +107,11 @@ pub(super) async fn all(app: &mut App<'_>) -> Result<v1::ListAdministratorsRespo
     app.api()?.read(v1::ListAdministratorsRequest {}, call).await
 }
 
-pub(super) async fn remove(app: &mut App<'_>, name: &AdministratorName) -> Result<(), Error> {
+pub(super) async fn remove(app: &mut App<'_>, api: &Api, name: &AdministratorName) -> Result<(), Error> {
     let request = v1::RemoveAdministratorRequest { name: name.to_string() };
     let call = |channel, request| async move { AdministratorsClient::new(channel).remove(request).await };
-    let answer = app.api()?.change(request, call).await?;
+    api.expect_scope().await?;
+    let answer = api.change(request, call).await?;
     let text = format!("administrator {name} removed; revision {}\n", answer.revision);
     app.screen.either(&Change::from(answer), || text)
 }
@@ -122,10 +126,8 @@ async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<(), Error> {
         None => Vec::new(),
     };
     let role = v1::Role::from(arguments.role);
-    let within = arguments
-        .tenant
-        .as_ref()
-        .map(|tenant| v1::RoleWithin { tenant: tenant.to_string(), role: role.into() });
+    let within =
+        app.scope().await?.map(|tenant| v1::RoleWithin { tenant: tenant.to_string(), role: role.into() });
     let request = v1::IssueAdministratorRequest {
         name: arguments.name.to_string(),
         role: if within.is_some() { v1::Role::Unspecified } else { role }.into(),

@@ -7,16 +7,9 @@ use revoq_credentials::{
     SerialText, TenantName,
 };
 
+use crate::app::App;
 use crate::error::Error;
 use crate::parse::{self, Target};
-
-/// `--tenant`.
-#[derive(Clone, Debug, Args)]
-pub struct TenantArg {
-    /// The tenant
-    #[arg(long, env = "REVOQ_TENANT", hide_env_values = true, default_value = "default")]
-    pub tenant: TenantName,
-}
 
 /// `--limit`.
 #[derive(Clone, Copy, Debug, Args)]
@@ -110,9 +103,6 @@ pub struct ManyArgs {
     /// The certificates issued or registered before a time: 2026-03-01, 2026-03-01T12:00:00Z, "90m ago", now
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub issued_before: Option<Millis>,
-    /// Where they are.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 fn time(text: &str) -> Result<Millis, String> {
@@ -124,9 +114,17 @@ impl SelectorArgs {
     ///
     /// # Errors
     /// [`Error::Usage`] for flags that don't go together.
-    pub fn optional(&self) -> Result<Option<Target>, Error> {
+    pub async fn optional(&self, app: &App<'_>) -> Result<Option<Target>, Error> {
+        // Usage errors come first, and need no connection.
+        match self.within(&app.global().tenant.clone().unwrap_or_default())? {
+            Some(target) if target.selector.tenant().is_some() => self.within(&app.tenant().await?),
+            selected => Ok(selected),
+        }
+    }
+
+    fn within(&self, tenant: &TenantName) -> Result<Option<Target>, Error> {
         let mut choices = self.one.choices()?;
-        choices.extend(self.many.choices().into_iter().map(Target::from));
+        choices.extend(self.many.choices(tenant).into_iter().map(Target::from));
         one_of(
             choices,
             "CERTIFICATE, --id, --fingerprint, --serial, --device, --label, --authority, --tenant-all, \
@@ -138,8 +136,8 @@ impl SelectorArgs {
     ///
     /// # Errors
     /// [`Error::Usage`] when nothing is, or too much.
-    pub fn target(&self) -> Result<Target, Error> {
-        self.optional()?.ok_or_else(|| {
+    pub async fn target(&self, app: &App<'_>) -> Result<Target, Error> {
+        self.optional(app).await?.ok_or_else(|| {
             let flags = "CERTIFICATE, --id, --fingerprint, --serial with --issuer, --device, --label, --authority, \
                          --tenant-all or --issued-before";
             Error::Usage(format!("nothing is selected: give one of {flags}"))
@@ -148,8 +146,8 @@ impl SelectorArgs {
 }
 
 impl ManyArgs {
-    fn choices(&self) -> Vec<Selector> {
-        let tenant = || self.tenant.tenant.clone();
+    fn choices(&self, tenant: &TenantName) -> Vec<Selector> {
+        let tenant = || tenant.clone();
         let mut choices = Vec::new();
         choices.extend(self.device.clone().map(|name| Selector::Device { tenant: tenant(), name }));
         choices.extend(self.label.clone().map(|(key, value)| Selector::Label {
@@ -198,12 +196,14 @@ mod tests {
     struct Line {
         #[command(flatten)]
         selector: SelectorArgs,
+        #[arg(long, default_value = "default")]
+        tenant: TenantName,
     }
 
     fn select(line: &str) -> Result<Option<Target>, String> {
         let words = std::iter::once("test").chain(line.split_whitespace());
         let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
-        line.selector.optional().map_err(|error| error.to_string())
+        line.selector.within(&line.tenant).map_err(|error| error.to_string())
     }
 
     #[test]

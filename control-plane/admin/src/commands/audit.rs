@@ -42,9 +42,6 @@ pub struct ListArgs {
     /// List all, from the first
     #[arg(long, conflicts_with_all = ["after", "limit"])]
     pub all: bool,
-    /// Only entries about this tenant [default: about anything]
-    #[arg(long)]
-    pub tenant: Option<TenantName>,
 }
 
 /// `audit verify`.
@@ -91,7 +88,8 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
 }
 
 async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
-    let log = Log { api: &app.api()?, tenant: arguments.tenant.as_ref() };
+    let scope = app.scope().await?;
+    let log = Log { api: &app.api()?, tenant: scope.as_ref() };
     let progress = Progress::spinner("audit entries");
     let list = match (arguments.all, arguments.after) {
         (true, _) => log.after(0, u64::MAX, &progress).await?,

@@ -9,7 +9,7 @@ use revoq_proto::{pem, v1};
 use serde::Serialize;
 
 use crate::app::App;
-use crate::commands::arguments::{TenantArg, ttl_ms};
+use crate::commands::arguments::ttl_ms;
 use crate::commands::changed;
 use crate::commands::registration::{NamingArgs, Registration};
 use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
@@ -36,11 +36,7 @@ pub enum Command {
     /// What you leave out of --device-name and --label stays as it is. Devices that are there keep their names and labels.
     Registration(RegistrationArgs),
     /// List the authorities of a tenant
-    List {
-        /// Where.
-        #[command(flatten)]
-        tenant: TenantArg,
-    },
+    List,
     /// Show an authority
     Show(NameArgs),
     /// Print an authority's certificate, PEM: what devices and servers need to trust
@@ -67,9 +63,6 @@ pub enum Command {
 pub struct NameArgs {
     /// Its name
     pub name: AuthorityName,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 /// `authority create`.
@@ -140,8 +133,8 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
         Command::Create(arguments) => create(app, arguments).await,
         Command::Trust(arguments) => trust(app, arguments).await,
         Command::Registration(arguments) => registration(app, arguments).await,
-        Command::List { tenant } => {
-            let answer = list(app, &tenant).await?;
+        Command::List => {
+            let answer = list(app).await?;
             app.screen.list(&List::<Authority>::new(answer.revision, answer.authorities))
         }
         Command::Show(arguments) => {
@@ -158,7 +151,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
 
 async fn create(app: &mut App<'_>, arguments: CreateArgs) -> Result<(), Error> {
     let request = v1::CreateAuthorityRequest {
-        tenant: arguments.name.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         name: arguments.name.name.to_string(),
         common_name: arguments.common_name,
         ttl_ms: ttl_ms(arguments.ttl),
@@ -179,7 +172,7 @@ async fn trust(app: &mut App<'_>, arguments: TrustArgs) -> Result<(), Error> {
     }
     let der = certificates.remove(0);
     let request = v1::TrustAuthorityRequest {
-        tenant: arguments.name.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         name: arguments.name.name.to_string(),
         certificate: der.into(),
         first_use,
@@ -216,7 +209,7 @@ async fn registration(app: &mut App<'_>, arguments: RegistrationArgs) -> Result<
     let RegistrationArgs { name, registration, naming, wait } = arguments;
     let before = find(app, &name).await?.first_use;
     let request = v1::SetFirstUseRequest {
-        tenant: name.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         name: name.name.to_string(),
         first_use: registration.rule(naming, before)?,
     };
@@ -226,14 +219,14 @@ async fn registration(app: &mut App<'_>, arguments: RegistrationArgs) -> Result<
     changed::show(app, &api, change, wait, format!("{}\n", let_in(registration))).await
 }
 
-async fn list(app: &App<'_>, tenant: &TenantArg) -> Result<v1::ListAuthoritiesResponse, Error> {
-    let request = v1::ListAuthoritiesRequest { tenant: tenant.tenant.to_string() };
+async fn list(app: &App<'_>) -> Result<v1::ListAuthoritiesResponse, Error> {
+    let request = v1::ListAuthoritiesRequest { tenant: app.tenant().await?.to_string() };
     let call = |channel, request| async move { AuthoritiesClient::new(channel).list(request).await };
     app.api()?.read(request, call).await
 }
 
 async fn find(app: &App<'_>, wanted: &NameArgs) -> Result<v1::Authority, Error> {
-    let all = list(app, &wanted.tenant).await?.authorities;
+    let all = list(app).await?.authorities;
     let remedy = "`revoqctl authority list` shows those of the tenant; mind --tenant";
     let missing = || Error::NotFound { what: "authority", value: wanted.name.to_string(), remedy };
     all.into_iter().find(|authority| authority.name == wanted.name.as_str()).ok_or_else(missing)
@@ -244,7 +237,7 @@ async fn root(app: &mut App<'_>, name: &NameArgs, out: Option<PathBuf>) -> Resul
     struct Root {
         pem: String,
     }
-    let request = v1::AuthorityName { tenant: name.tenant.tenant.to_string(), name: name.name.to_string() };
+    let request = v1::AuthorityName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
     let call = |channel, request| async move { AuthoritiesClient::new(channel).root(request).await };
     let answer = app.api()?.read(request, call).await?;
     let root = Root { pem: pem::encode(pem::CERTIFICATE, &answer.certificate) };
@@ -262,6 +255,6 @@ async fn change(
     transition: Transition,
     how: &TransitionArgs,
 ) -> Result<(), Error> {
-    let selector = Selector::Authority { tenant: name.tenant.tenant, name: name.name };
+    let selector = Selector::Authority { tenant: app.tenant().await?, name: name.name };
     transition::run(app, selector, transition, how).await
 }

@@ -9,7 +9,7 @@ use revoq_proto::v1::devices_client::DevicesClient;
 
 use crate::api::Api;
 use crate::app::App;
-use crate::commands::arguments::{CertificateArgs, LimitArg, SelectorArgs, TenantArg};
+use crate::commands::arguments::{CertificateArgs, LimitArg, SelectorArgs};
 use crate::commands::issue::{self, IssueArgs, SignArgs};
 use crate::commands::pages::{self, Page};
 use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
@@ -32,9 +32,6 @@ pub enum Command {
         /// The certificate, PEM or DER
         #[arg(value_name = "FILE")]
         certificate: PathBuf,
-        /// Where.
-        #[command(flatten)]
-        tenant: TenantArg,
     },
     /// List certificates
     List(ListArgs),
@@ -64,9 +61,6 @@ pub struct ListArgs {
     /// Only those whose own state this is, whatever their device, authority or tenant is in
     #[arg(long, value_enum)]
     pub state: Option<StateName>,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
     /// How many.
     #[command(flatten)]
     pub limit: LimitArg,
@@ -114,9 +108,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     match command {
         Command::Issue(arguments) => issue::issue(app, &arguments).await,
         Command::Sign(arguments) => issue::sign(app, &arguments).await,
-        Command::Register { device, certificate, tenant } => {
-            issue::register(app, &device, &certificate, &tenant).await
-        }
+        Command::Register { device, certificate } => issue::register(app, &device, &certificate).await,
         Command::List(arguments) => list(app, &arguments).await,
         Command::Show(arguments) => {
             let selector = arguments.target()?.wire;
@@ -124,18 +116,20 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             let answer = app.api()?.read(selector, call).await?;
             app.screen.one(&Certificate::from(answer))
         }
-        Command::Explain(arguments) => explain(app, &arguments.target()?).await,
+        Command::Explain(arguments) => explain(app, &arguments.target(app).await?).await,
         Command::Suspend(of) => {
-            transition::run(app, of.selector.target()?, Transition::Suspend, &of.how).await
+            transition::run(app, of.selector.target(app).await?, Transition::Suspend, &of.how).await
         }
         Command::Reactivate(of) => {
-            transition::run(app, of.selector.target()?, Transition::Reactivate, &of.how).await
+            transition::run(app, of.selector.target(app).await?, Transition::Reactivate, &of.how).await
         }
         Command::Revoke(of) => {
             let transition = Transition::Revoke(of.how.reason);
-            transition::run(app, of.selector.target()?, transition, &of.how.how).await
+            transition::run(app, of.selector.target(app).await?, transition, &of.how.how).await
         }
-        Command::Delete(of) => transition::run(app, of.selector.target()?, Transition::Delete, &of.how).await,
+        Command::Delete(of) => {
+            transition::run(app, of.selector.target(app).await?, Transition::Delete, &of.how).await
+        }
     }
 }
 
@@ -144,7 +138,7 @@ async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
     let text = |name: Option<&str>| name.unwrap_or_default().to_owned();
     let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
     let request = v1::ListCertificatesRequest {
-        tenant: arguments.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         device: text(arguments.device.as_ref().map(DeviceName::as_str)),
         authority: text(arguments.authority.as_ref().map(AuthorityName::as_str)),
         state: state.into(),

@@ -6,7 +6,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::devices_client::DevicesClient;
 
 use crate::app::App;
-use crate::commands::arguments::{LimitArg, TenantArg};
+use crate::commands::arguments::LimitArg;
 use crate::commands::pages::{self, Page};
 use crate::commands::transition::{self, Named, RevocationArgs, TransitionArgs};
 use crate::error::Error;
@@ -31,9 +31,6 @@ pub enum Command {
         /// Only those with this label
         #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
         label: Option<(LabelKey, LabelValue)>,
-        /// Where.
-        #[command(flatten)]
-        tenant: TenantArg,
         /// How many.
         #[command(flatten)]
         limit: LimitArg,
@@ -55,9 +52,6 @@ pub enum Command {
 pub struct NameArgs {
     /// Its name
     pub name: DeviceName,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 /// Does it.
@@ -67,7 +61,7 @@ pub struct NameArgs {
 pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     match command {
         Command::Create { name, labels } => create(app, &name, &labels).await,
-        Command::List { label, tenant, limit } => list(app, label, &tenant, limit).await,
+        Command::List { label, limit } => list(app, label, limit).await,
         Command::Show(name) => show(app, &name).await,
         Command::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
         Command::Reactivate(of) => change(app, of.name, Transition::Reactivate, &of.how).await,
@@ -78,7 +72,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
 
 async fn create(app: &mut App<'_>, name: &NameArgs, labels: &[(LabelKey, LabelValue)]) -> Result<(), Error> {
     let request = v1::CreateDeviceRequest {
-        tenant: name.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         name: name.name.to_string(),
         labels: labels.iter().map(|(key, value)| to_label(key, value)).collect(),
     };
@@ -91,10 +85,9 @@ async fn create(app: &mut App<'_>, name: &NameArgs, labels: &[(LabelKey, LabelVa
 async fn list(
     app: &mut App<'_>,
     label: Option<(LabelKey, LabelValue)>,
-    tenant: &TenantArg,
     limit: LimitArg,
 ) -> Result<(), Error> {
-    let (api, tenant) = (app.api()?, tenant.tenant.to_string());
+    let (api, tenant) = (app.api()?, app.tenant().await?.to_string());
     let label = label.map(|(key, value)| to_label(&key, &value));
     let fetch = |page_size, page_token| {
         let request =
@@ -112,7 +105,7 @@ async fn list(
 }
 
 async fn show(app: &mut App<'_>, name: &NameArgs) -> Result<(), Error> {
-    let request = v1::DeviceName { tenant: name.tenant.tenant.to_string(), name: name.name.to_string() };
+    let request = v1::DeviceName { tenant: app.tenant().await?.to_string(), name: name.name.to_string() };
     let call = |channel, request| async move { DevicesClient::new(channel).show(request).await };
     let answer = app.api()?.read(request, call).await?;
     let shown = DeviceDetails::new(answer).ok_or(Error::Answer("the device"))?;
@@ -134,6 +127,6 @@ async fn change(
     transition: Transition,
     how: &TransitionArgs,
 ) -> Result<(), Error> {
-    let selector = Selector::Device { tenant: name.tenant.tenant, name: name.name };
+    let selector = Selector::Device { tenant: app.tenant().await?, name: name.name };
     transition::run(app, selector, transition, how).await
 }

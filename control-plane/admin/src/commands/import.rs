@@ -19,7 +19,6 @@ use tokio::task::spawn_blocking;
 
 use crate::api::Api;
 use crate::app::App;
-use crate::commands::arguments::TenantArg;
 use crate::commands::password;
 use crate::error::Error;
 use crate::password_list::{Entry, PasswordList, Problems, Secret};
@@ -48,9 +47,6 @@ pub struct ImportArgs {
     /// How often a hash is iterated, 4096 to 1000000, as with `password set`; hashes of mosquitto stay as they are
     #[arg(long, value_name = "COUNT", default_value_t = ITERATIONS_DEFAULT)]
     pub iterations: u32,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 /// Does it.
@@ -65,7 +61,7 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ImportArgs) -> Result<(),
     let text = files::read_list(&arguments.file)?;
     let list = PasswordList::parse(&text, arguments.device_prefix.as_ref()).map_err(wrong)?;
     remark(app, &list);
-    let tenant = arguments.tenant.tenant.to_string();
+    let tenant = app.tenant().await?.to_string();
     let request = v1::ListPasswordsRequest { tenant: tenant.clone(), ..Default::default() };
     let known = Known::from(password::collect(&api, &request, None).await?);
     let listed = list.entries.len();

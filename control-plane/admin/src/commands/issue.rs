@@ -8,7 +8,7 @@ use revoq_proto::v1::certificates_client::CertificatesClient;
 use revoq_proto::{pem, v1};
 
 use crate::app::App;
-use crate::commands::arguments::{TenantArg, ttl_ms};
+use crate::commands::arguments::ttl_ms;
 use crate::error::Error;
 use crate::files;
 use crate::parse;
@@ -61,9 +61,6 @@ pub struct WhatArgs {
     /// Replace files that exist
     #[arg(long, requires = "out")]
     pub replace: bool,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 fn alternative_name(text: &str) -> Result<String, String> {
@@ -81,7 +78,7 @@ pub(super) async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<()
     let what = &arguments.what;
     let destination = Destination::prepare(what, &[CERTIFICATE_FILE, KEY_FILE, CHAIN_FILE])?;
     let request = v1::IssueCertificateRequest {
-        tenant: what.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         device: what.device.to_string(),
         authority: what.authority_text(),
         common_name: what.common_name.clone(),
@@ -97,7 +94,7 @@ pub(super) async fn sign(app: &mut App<'_>, arguments: &SignArgs) -> Result<(), 
     let what = &arguments.what;
     let destination = Destination::prepare(what, &[CERTIFICATE_FILE, CHAIN_FILE])?;
     let request = v1::SignCertificateRequest {
-        tenant: what.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         device: what.device.to_string(),
         authority: what.authority_text(),
         common_name: what.common_name.clone(),
@@ -110,14 +107,9 @@ pub(super) async fn sign(app: &mut App<'_>, arguments: &SignArgs) -> Result<(), 
     deliver(app, answer, destination.as_ref())
 }
 
-pub(super) async fn register(
-    app: &mut App<'_>,
-    device: &DeviceName,
-    path: &Path,
-    tenant: &TenantArg,
-) -> Result<(), Error> {
+pub(super) async fn register(app: &mut App<'_>, device: &DeviceName, path: &Path) -> Result<(), Error> {
     let request = v1::RegisterCertificateRequest {
-        tenant: tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         device: device.to_string(),
         // With the certificates between it and its authority, where the file has them.
         certificate: pem::encode_certificates(&files::read_certificates(path)?).into(),

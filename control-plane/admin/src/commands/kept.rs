@@ -8,7 +8,6 @@ use tonic::Code;
 
 use crate::api::Api;
 use crate::app::App;
-use crate::commands::arguments::TenantArg;
 use crate::commands::transition::{a_person_is_there, confirm};
 use crate::error::Error;
 use crate::screen::details;
@@ -22,9 +21,6 @@ pub struct PurgeArgs {
     /// The device, where several have a session with this client id; '' for clients that showed no credential
     #[arg(long, value_name = "NAME", value_parser = owner)]
     pub device: Option<Owner>,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
     /// Also if the client is connected: it is cut
     #[arg(long)]
     pub disconnect: bool,
@@ -79,7 +75,7 @@ pub(super) async fn show(
     let kept = kept.map(|kept| kept.into_iter().filter(waits).collect::<Vec<_>>());
     let shows_kept = kept.as_ref().is_some_and(|kept| !kept.is_empty());
     let live = match live {
-        // Who is bound to a tenant does not see live sessions by client id.
+        // Earlier releases reject a client id from a caller that is bound to a tenant.
         Err(Error::Status(status)) if status.code() == Code::InvalidArgument && shows_kept => {
             app.note(&format!("live sessions are not shown: {}", Error::Status(status)));
             SessionList { total: 0, missing: Vec::new(), items: Vec::new() }
@@ -144,11 +140,11 @@ async fn search(
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`], [`Error::Usage`] where several are meant, [`Error::Declined`].
 pub(super) async fn purge(app: &mut App<'_>, arguments: PurgeArgs) -> Result<(), Error> {
-    let PurgeArgs { client_id, device, tenant, disconnect, dry_run, yes } = arguments;
+    let PurgeArgs { client_id, device, disconnect, dry_run, yes } = arguments;
     let api = app.api()?;
     let request = v1::ShowSessionsRequest {
         client_id: client_id.clone(),
-        tenant: tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         device: device.map(|owner| owner.0),
         ..Default::default()
     };
@@ -162,7 +158,7 @@ pub(super) async fn purge(app: &mut App<'_>, arguments: PurgeArgs) -> Result<(),
         )));
     }
     let Some((name, _)) = found.pop() else {
-        let remedy = "`revoqctl session show` looks in every tenant; mind --tenant";
+        let remedy = "`revoqctl session show` lists a client's sessions; mind --tenant";
         return Err(Error::NotFound { what: "kept session of client", value: client_id, remedy });
     };
     let request = v1::PurgeSessionRequest { disconnect, dry_run, ..name };

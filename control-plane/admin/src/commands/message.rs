@@ -13,7 +13,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, Streaming};
 
 use crate::app::App;
-use crate::commands::arguments::TenantArg;
 use crate::commands::watch::{RETRY_PAUSE, is_transient};
 use crate::error::Error;
 use crate::files;
@@ -42,9 +41,6 @@ pub struct FollowArgs {
     /// Instead, whatever anybody publishes to topics that this topic filter matches, such as 'site/+/state'
     #[arg(long)]
     pub filter: Option<String>,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
     /// End after this many messages
     #[arg(long, value_name = "NUMBER", value_parser = parse::number(1_u64, None))]
     pub count: Option<u64>,
@@ -69,9 +65,6 @@ pub struct PublishArgs {
     /// Keep it for clients that subscribe later, in the place of the one before. An empty payload removes that
     #[arg(long)]
     pub retain: bool,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 /// Does it.
@@ -92,9 +85,9 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
 /// At another replica when one goes away. What is published in between is not shown.
 async fn follow(app: &mut App<'_>, arguments: FollowArgs) -> Result<(), Error> {
     let api = app.api()?;
-    let FollowArgs { device, filter, tenant, count, .. } = arguments;
+    let FollowArgs { device, filter, count, .. } = arguments;
     let of = device.map(|device| Of::Device(device.to_string())).or(filter.map(Of::Filter));
-    let request = v1::FollowRequest { tenant: tenant.tenant.to_string(), of };
+    let request = v1::FollowRequest { tenant: app.tenant().await?.to_string(), of };
     let (mut left, mut heard) = (count, Instant::now());
     while left != Some(0) {
         let (address, channel) = api.channel().current();
@@ -153,7 +146,7 @@ async fn show(
 }
 
 async fn publish(app: &mut App<'_>, arguments: PublishArgs) -> Result<(), Error> {
-    let PublishArgs { topic, payload, file, qos, retain, tenant } = arguments;
+    let PublishArgs { topic, payload, file, qos, retain } = arguments;
     let api = app.api()?;
     if payload.is_none() && file.is_none() && stdin().is_terminal() {
         app.note("type the payload, and end it with Ctrl-D");
@@ -162,7 +155,7 @@ async fn publish(app: &mut App<'_>, arguments: PublishArgs) -> Result<(), Error>
         Some(text) => text.into_bytes(),
         None => files::read(file.as_deref().unwrap_or(Path::new("-")))?,
     };
-    let tenant = tenant.tenant.to_string();
+    let tenant = app.tenant().await?.to_string();
     let request = v1::PublishRequest { tenant, topic, payload: payload.into(), qos, retain };
     let call = |channel, request| async move { TopicsClient::new(channel).publish(request).await };
     let published = PublishedMessage::from(api.change(request, call).await?);

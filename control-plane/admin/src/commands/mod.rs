@@ -43,6 +43,7 @@ use crate::error::Error;
 /// # Errors
 /// Whatever went wrong; [`Error::exit_code`] says how.
 pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
+    app.choose_scope(&command)?;
     match command {
         Command::Context(command) => context::run(app, command),
         Command::Cluster(command) => cluster::run(app, command).await,

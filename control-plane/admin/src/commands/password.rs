@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use console::Term;
 use revoq_credentials::limits::ITERATIONS_DEFAULT;
-use revoq_credentials::{DeviceName, Selector, Transition, Username};
+use revoq_credentials::{DeviceName, Selector, TenantName, Transition, Username};
 use revoq_proto::v1;
 use revoq_proto::v1::passwords_client::PasswordsClient;
 
 use crate::api::Api;
 use crate::app::App;
-use crate::commands::arguments::{LimitArg, TenantArg};
+use crate::commands::arguments::LimitArg;
 use crate::commands::certificate::StateName;
 use crate::commands::import::{self, ImportArgs};
 use crate::commands::pages::{self, Page};
@@ -48,14 +48,11 @@ pub enum Command {
 pub struct UsernameArgs {
     /// The username
     pub username: Username,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 impl UsernameArgs {
-    fn wire(&self) -> v1::PasswordName {
-        v1::PasswordName { tenant: self.tenant.tenant.to_string(), username: self.username.to_string() }
+    fn wire(&self, tenant: &TenantName) -> v1::PasswordName {
+        v1::PasswordName { tenant: tenant.to_string(), username: self.username.to_string() }
     }
 }
 
@@ -91,9 +88,6 @@ pub struct ListArgs {
     /// Only those whose own state this is, whatever their device or tenant is in
     #[arg(long, value_enum)]
     pub state: Option<StateName>,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
     /// How many.
     #[command(flatten)]
     pub limit: LimitArg,
@@ -110,7 +104,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
         Command::List(arguments) => list(app, &arguments).await,
         Command::Show(name) => {
             let call = |channel, request| async move { PasswordsClient::new(channel).show(request).await };
-            let answer = app.api()?.read(name.wire(), call).await?;
+            let answer = app.api()?.read(name.wire(&app.tenant().await?), call).await?;
             app.screen.one(&Password::from(answer))
         }
         Command::Suspend(of) => change(app, of.name, Transition::Suspend, &of.how).await,
@@ -127,7 +121,7 @@ async fn set(app: &mut App<'_>, arguments: &SetArgs) -> Result<(), Error> {
         app.note("The password begins or ends with a space, which is part of it.");
     }
     let verifier = scram::verifier(&password, arguments.iterations)?;
-    let v1::PasswordName { tenant, username } = arguments.name.wire();
+    let v1::PasswordName { tenant, username } = arguments.name.wire(&app.tenant().await?);
     let request = v1::SetPasswordRequest {
         tenant,
         username,
@@ -181,7 +175,7 @@ async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
     let api = app.api()?;
     let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
     let request = v1::ListPasswordsRequest {
-        tenant: arguments.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         device: arguments.device.as_ref().map(ToString::to_string).unwrap_or_default(),
         state: state.into(),
         ..Default::default()
@@ -215,7 +209,7 @@ async fn change(
     transition: Transition,
     how: &TransitionArgs,
 ) -> Result<(), Error> {
-    let selector = Selector::Password { tenant: name.tenant.tenant, username: name.username };
+    let selector = Selector::Password { tenant: app.tenant().await?, username: name.username };
     transition::run(app, selector, transition, how).await
 }
 

@@ -5,7 +5,6 @@ use revoq_proto::v1::retained_client::RetainedClient;
 
 use crate::api::Api;
 use crate::app::App;
-use crate::commands::arguments::TenantArg;
 use crate::commands::pages::PAGE_SIZE_MAX;
 use crate::commands::transition::{a_person_is_there, confirm};
 use crate::error::Error;
@@ -33,9 +32,6 @@ pub struct ListArgs {
     /// Only of the topics that this topic filter matches, such as 'site/+/state'
     #[arg(default_value = "#")]
     pub filter: String,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
     /// List at most this many
     #[arg(long, default_value_t = 1_000, value_name = "COUNT", value_parser = parse::number(1_u32, None))]
     pub limit: u32,
@@ -49,9 +45,6 @@ pub struct ListArgs {
 pub struct DeleteArgs {
     /// A topic, or a topic filter such as 'site/+/state'
     pub filter: String,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
     /// Count the messages, and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -72,7 +65,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
 }
 
 async fn list(app: &mut App<'_>, arguments: ListArgs) -> Result<(), Error> {
-    let (api, tenant) = (app.api()?.quiet(), arguments.tenant.tenant.to_string());
+    let (api, tenant) = (app.api()?.quiet(), app.tenant().await?.to_string());
     let limit = usize::try_from(arguments.limit).unwrap_or(usize::MAX);
     let mut request = v1::ListRetainedRequest {
         tenant: tenant.clone(),
@@ -125,7 +118,7 @@ async fn go_through(
     let progress = Progress::spinner("retained messages");
     let mut deleted = RetainedDeleted { dry_run, ..RetainedDeleted::default() };
     let mut request = v1::DeleteRetainedRequest {
-        tenant: arguments.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         filter: arguments.filter.clone(),
         after: String::new(),
         dry_run,

@@ -76,7 +76,7 @@ struct Disconnected {
 pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     match command {
         Command::List(arguments) => {
-            let selector = arguments.selector.optional()?;
+            let selector = arguments.selector.optional(app).await?;
             let list = list(app, selector, arguments.client_id.as_deref(), arguments.limit).await?;
             show(app, &list)?;
             let listed = list.items.len() as u64;
@@ -125,18 +125,23 @@ async fn list(
 }
 
 async fn disconnect(app: &mut App<'_>, arguments: DisconnectArgs) -> Result<(), Error> {
-    let selector = arguments.selector.optional()?;
+    let selector = arguments.selector.optional(app).await?;
     if selector.is_some() == arguments.client_id.is_some() {
         return Err(Error::Usage(
             "say which sessions: --client-id, or one of the selectors, not both".to_owned(),
         ));
     }
+    let names_tenant = selector.as_ref().is_some_and(|target| target.selector.tenant().is_some());
     let request = v1::DisconnectSessionsRequest {
         selector: selector.map(|target| target.wire),
         client_id: arguments.client_id.unwrap_or_default(),
     };
     let call = |channel, request| async move { SessionsClient::new(channel).disconnect(request).await };
-    let answer = app.api()?.change(request, call).await?;
+    let api = app.api()?;
+    if !names_tenant {
+        api.expect_scope().await?;
+    }
+    let answer = api.change(request, call).await?;
     note_missing(app, &answer.missing);
     let nodes = answer.sessions.into_iter().map(NodeCount::from).collect();
     let disconnected = Disconnected { nodes, missing: answer.missing };

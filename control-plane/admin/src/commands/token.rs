@@ -7,7 +7,7 @@ use revoq_proto::v1;
 use revoq_proto::v1::tokens_client::TokensClient;
 
 use crate::app::App;
-use crate::commands::arguments::{LimitArg, TenantArg};
+use crate::commands::arguments::LimitArg;
 use crate::commands::certificate::StateName;
 use crate::commands::pages::{self, Page};
 use crate::commands::transition::{self, Named, RevocationArgs, TransitionArgs};
@@ -52,9 +52,6 @@ pub struct CreateArgs {
     /// Take the token that the device has already from this file, - for standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 /// `token list`.
@@ -66,9 +63,6 @@ pub struct ListArgs {
     /// Only those whose own state this is, whatever their device or tenant is in
     #[arg(long, value_enum)]
     pub state: Option<StateName>,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
     /// How many.
     #[command(flatten)]
     pub limit: LimitArg,
@@ -102,7 +96,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
 async fn create(app: &mut App<'_>, arguments: &CreateArgs) -> Result<(), Error> {
     let given = arguments.token_file.as_deref().map(read).transpose()?;
     let request = v1::CreateTokenRequest {
-        tenant: arguments.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         device: arguments.device.to_string(),
         not_after_ms: arguments.until.unwrap_or_default().0,
         text: given.as_ref().map(|given| given.as_str().to_owned()).unwrap_or_default(),
@@ -134,7 +128,7 @@ async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
     let api = app.api()?;
     let state = arguments.state.map_or(v1::State::Unspecified, v1::State::from);
     let request = v1::ListTokensRequest {
-        tenant: arguments.tenant.tenant.to_string(),
+        tenant: app.tenant().await?.to_string(),
         device: arguments.device.as_ref().map(ToString::to_string).unwrap_or_default(),
         state: state.into(),
         ..Default::default()

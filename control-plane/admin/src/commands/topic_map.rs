@@ -5,7 +5,6 @@ use revoq_proto::v1::topic_maps_client::TopicMapsClient;
 
 use crate::api::Api;
 use crate::app::App;
-use crate::commands::arguments::TenantArg;
 use crate::commands::transition::{a_person_is_there, confirm};
 use crate::error::Error;
 use crate::fence::{WaitArgs, demand_effective};
@@ -22,15 +21,12 @@ pub enum Command {
     /// Take topics for what they are called again
     Delete(DeleteArgs),
     /// List topic maps
-    List(TenantArg),
+    List,
 }
 
 /// How a topic map is changed.
 #[derive(Debug, Args)]
 pub struct ChangeArgs {
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
     /// Change nothing, and say which sessions would end
     #[arg(long)]
     pub dry_run: bool,
@@ -88,8 +84,8 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             let theirs = ready_made(&theirs).map_or(theirs.clone(), |(theirs, _)| theirs.to_owned());
             change(app, theirs, String::new(), &how).await
         }
-        Command::List(TenantArg { tenant }) => {
-            let request = v1::ListTopicMapsRequest { tenant: tenant.to_string() };
+        Command::List => {
+            let request = v1::ListTopicMapsRequest { tenant: app.tenant().await?.to_string() };
             let call = |channel, request| async move { TopicMapsClient::new(channel).list(request).await };
             let answer = app.api()?.read(request, call).await?;
             app.screen.list(&List::<TopicMap>::new(answer.revision, answer.maps))
@@ -104,7 +100,7 @@ fn ready_made(name: &str) -> Option<(&'static str, &'static str)> {
 /// Sets a topic map, or deletes it where `ours` is empty.
 async fn change(app: &mut App<'_>, theirs: String, ours: String, how: &ChangeArgs) -> Result<(), Error> {
     let api = app.api()?;
-    let map = v1::TopicMap { tenant: how.tenant.tenant.to_string(), theirs, ours };
+    let map = v1::TopicMap { tenant: app.tenant().await?.to_string(), theirs, ours };
     if !how.dry_run && !how.yes && a_person_is_there() {
         let preview = ask(&api, &map, true).await?;
         if preview.sessions_away > Some(0) {

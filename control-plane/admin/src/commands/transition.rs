@@ -66,6 +66,9 @@ pub async fn run(
     how: &TransitionArgs,
 ) -> Result<(), Error> {
     let (api, target) = (app.api()?, target.into());
+    if target.selector.tenant().is_none() {
+        api.expect_scope().await?;
+    }
     let asks = is_final(transition) && !names_one(&target.selector) && !how.dry_run && !how.yes;
     if asks && a_person_is_there() {
         let preview = request(&api, &target, transition, how, true).await?;

@@ -195,7 +195,7 @@ async fn kept_sessions_say_what_waits_and_why() {
     cluster.lab.ok("administrator issue olga --role operator --tenant acme --out {}/olga.toml").await;
     let done = cluster.lab.run("--context {}/olga.toml session show c").await;
     assert!(done.code == 0 && done.out.contains("valve") && !done.out.contains("pump"), "{done:?}");
-    let done = cluster.lab.run("--context {}/olga.toml session purge c").await;
+    let done = cluster.lab.run("--context {}/olga.toml session purge c --tenant default").await;
     assert_eq!(done.code, 5, "{done:?}");
     cluster.replica.shutdown().await;
 }

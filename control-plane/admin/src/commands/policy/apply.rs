@@ -48,9 +48,9 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), 
         }
     };
     let api = app.api()?;
-    ask_before_closing(app, &api, name, clients.as_ref()).await?;
+    ask_before_closing(app, &api, clients.as_ref()).await?;
     let whom = clients.clone().map(|clients| format!(", for {}", Clients::from(clients))).unwrap_or_default();
-    let change = apply(&api, name, &policy, clients, None).await?;
+    let change = apply(&api, &app.tenant().await?, &policy, clients, None).await?;
     let text = format!("policy {} is applied{whom}; revision {}\n", name.name, change.revision);
     changed::show(app, &api, change, wait, text).await
 }
@@ -62,12 +62,12 @@ fn read(name: PolicyName, file: &Path) -> Result<Policy, Error> {
 
 async fn apply(
     api: &Api,
-    name: &NameArgs,
+    tenant: &TenantName,
     policy: &Policy,
     clients: Option<v1::PolicyClients>,
     beside: Option<Beside>,
 ) -> Result<Change, Error> {
-    let policy = Some(to_policy(&name.tenant.tenant, policy));
+    let policy = Some(to_policy(tenant, policy));
     let request = v1::ApplyPolicyRequest { policy, clients, beside };
     let call = |channel, request| async move { PoliciesClient::new(channel).apply(request).await };
     api.change(request, call).await.map(Change::from)
@@ -80,13 +80,13 @@ async fn own_topics(
     clients: v1::PolicyClients,
 ) -> Result<(), Error> {
     let api = app.api()?;
-    ask_before_closing(app, &api, &arguments.name, Some(&clients)).await?;
-    make_services(app, &api, arguments).await?;
+    ask_before_closing(app, &api, Some(&clients)).await?;
+    let tenant = &app.tenant().await?;
+    make_services(app, &api, tenant).await?;
     let policy = ready_made(OWN_TOPICS, OWN_TOPICS_TEXT);
     let service = Attachment::Label(SERVICE.parse().expect("a label"), None);
     let services = Beside { policy: SERVICES.to_owned(), clients: Some((&service).into()) };
-    let change = apply(&api, &arguments.name, &policy, Some(clients.clone()), Some(services)).await?;
-    let tenant = &arguments.name.tenant.tenant;
+    let change = apply(&api, tenant, &policy, Some(clients.clone()), Some(services)).await?;
     let option = if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") };
     let text = format!(
         "policy {OWN_TOPICS} is for {} now; revision {}\n\
@@ -100,12 +100,12 @@ async fn own_topics(
 }
 
 /// A policy of that name that is there already keeps its statements: somebody may have written others.
-async fn make_services(app: &mut App<'_>, api: &Api, arguments: &ApplyArgs) -> Result<(), Error> {
+async fn make_services(app: &mut App<'_>, api: &Api, tenant: &TenantName) -> Result<(), Error> {
     let policy = ready_made(SERVICES, SERVICES_TEXT);
-    let name = NameArgs { name: policy.name.clone(), tenant: arguments.name.tenant.clone() };
-    match show(api, name.wire()).await {
+    let name = NameArgs { name: policy.name.clone() };
+    match show(api, name.wire(tenant)).await {
         Err(Error::Status(status)) if status.code() == Code::NotFound => {
-            apply(api, &name, &policy, None, None).await?;
+            apply(api, tenant, &policy, None, None).await?;
         }
         there => {
             if there?.text != policy.to_string() {

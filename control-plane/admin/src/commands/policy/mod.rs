@@ -4,13 +4,12 @@ mod apply;
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use revoq_credentials::{Attachment, DeviceName, LabelKey, LabelValue, PolicyName};
+use revoq_credentials::{Attachment, DeviceName, LabelKey, LabelValue, PolicyName, TenantName};
 use revoq_proto::v1;
 use revoq_proto::v1::policies_client::PoliciesClient;
 
 use crate::api::Api;
 use crate::app::App;
-use crate::commands::arguments::TenantArg;
 use crate::commands::changed;
 use crate::commands::transition::{a_person_is_there, ask};
 use crate::error::Error;
@@ -24,7 +23,7 @@ pub enum Command {
     /// Make a policy, or replace its statements; `policy apply own-topics` keeps the devices of a tenant apart
     Apply(ApplyArgs),
     /// List policies, and which clients they are for
-    List(TenantArg),
+    List,
     /// Show a policy, as a file that `policy apply` takes
     Show(NameArgs),
     /// Say that a policy is for these clients too
@@ -44,14 +43,11 @@ pub enum Command {
 pub struct NameArgs {
     /// Its name
     pub name: PolicyName,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 impl NameArgs {
-    fn wire(&self) -> v1::PolicyName {
-        v1::PolicyName { tenant: self.tenant.tenant.to_string(), name: self.name.to_string() }
+    fn wire(&self, tenant: &TenantName) -> v1::PolicyName {
+        v1::PolicyName { tenant: tenant.to_string(), name: self.name.to_string() }
     }
 }
 
@@ -150,15 +146,12 @@ pub struct ExplainArgs {
     /// Its client identifier [default: the name of the device]
     #[arg(long, value_name = "ID")]
     pub client_id: Option<String>,
-    /// Where.
-    #[command(flatten)]
-    pub tenant: TenantArg,
 }
 
 impl ExplainArgs {
-    fn wire(&self) -> v1::PolicySubject {
+    fn wire(&self, tenant: &TenantName) -> v1::PolicySubject {
         v1::PolicySubject {
-            tenant: self.tenant.tenant.to_string(),
+            tenant: tenant.to_string(),
             device: self.device.to_string(),
             client_id: self.client_id.clone().unwrap_or_default(),
         }
@@ -192,12 +185,12 @@ pub struct TestArgs {
 pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     match command {
         Command::Apply(arguments) => apply::run(app, &arguments).await,
-        Command::List(tenant) => {
-            let answer = list(&app.api()?, &tenant).await?;
+        Command::List => {
+            let answer = list(&app.api()?, &app.tenant().await?).await?;
             app.screen.list(&List::<Policy>::new(answer.revision, answer.policies))
         }
         Command::Show(name) => {
-            let policy = show(&app.api()?, name.wire()).await?;
+            let policy = show(&app.api()?, name.wire(&app.tenant().await?)).await?;
             app.screen.either(&policy, || policy.file())
         }
         Command::Attach(arguments) => set(app, &arguments, true).await,
@@ -205,7 +198,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
         Command::Delete(DeleteArgs { name, wait }) => {
             let api = app.api()?;
             let call = |channel, request| async move { PoliciesClient::new(channel).delete(request).await };
-            let change = Change::from(api.change(name.wire(), call).await?);
+            let change = Change::from(api.change(name.wire(&app.tenant().await?), call).await?);
             let text = format!("policy {} is deleted; revision {}\n", name.name, change.revision);
             changed::show(app, &api, change, wait, text).await
         }
@@ -214,7 +207,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     }
 }
 
-async fn list(api: &Api, TenantArg { tenant }: &TenantArg) -> Result<v1::ListPoliciesResponse, Error> {
+async fn list(api: &Api, tenant: &TenantName) -> Result<v1::ListPoliciesResponse, Error> {
     let call = |channel, request| async move { PoliciesClient::new(channel).list(request).await };
     api.read(v1::ListPoliciesRequest { tenant: tenant.to_string() }, call).await
 }
@@ -224,7 +217,6 @@ async fn list(api: &Api, TenantArg { tenant }: &TenantArg) -> Result<v1::ListPol
 async fn ask_before_closing(
     app: &mut App<'_>,
     api: &Api,
-    name: &NameArgs,
     clients: Option<&v1::PolicyClients>,
 ) -> Result<(), Error> {
     let is_for_some = clients.is_some_and(|clients| *clients != (&Attachment::Tenant).into());
@@ -232,10 +224,10 @@ async fn ask_before_closing(
         return Ok(());
     }
     let is_in_force = |listed: &v1::list_policies_response::Listed| listed.clients_count > 0;
-    if list(api, &name.tenant).await?.policies.iter().any(is_in_force) {
+    let tenant = app.tenant().await?;
+    if list(api, &tenant).await?.policies.iter().any(is_in_force) {
         return Ok(());
     }
-    let tenant = &name.tenant.tenant;
     let preview = format!(
         "This is the first policy in force in tenant {tenant}: clients that it is not for may do nothing from then on.\n\
          To let them do everything for now, first give `revoqctl policy apply services --all`."
@@ -253,9 +245,9 @@ async fn set(app: &mut App<'_>, arguments: &AttachArgs, attached: bool) -> Resul
     let api = app.api()?;
     let clients = arguments.clients.wire().ok_or(Error::Usage("say which clients".to_owned()))?;
     if attached {
-        ask_before_closing(app, &api, &arguments.name, Some(&clients)).await?;
+        ask_before_closing(app, &api, Some(&clients)).await?;
     }
-    let change = attach(&api, &arguments.name, clients.clone(), attached).await?;
+    let change = attach(&api, arguments.name.wire(&app.tenant().await?), clients.clone(), attached).await?;
     let (name, clients) = (&arguments.name.name, Clients::from(clients));
     let is =
         if attached { format!("is for {clients} now") } else { format!("is not for {clients} any more") };
@@ -265,11 +257,10 @@ async fn set(app: &mut App<'_>, arguments: &AttachArgs, attached: bool) -> Resul
 
 async fn attach(
     api: &Api,
-    name: &NameArgs,
+    v1::PolicyName { tenant, name: policy }: v1::PolicyName,
     clients: v1::PolicyClients,
     attached: bool,
 ) -> Result<Change, Error> {
-    let v1::PolicyName { tenant, name: policy } = name.wire();
     let request = v1::AttachPolicyRequest { tenant, policy, clients: Some(clients), detach: !attached };
     let call = |channel, request| async move { PoliciesClient::new(channel).attach(request).await };
     api.change(request, call).await.map(Change::from)
@@ -277,7 +268,7 @@ async fn attach(
 
 async fn test(app: &mut App<'_>, arguments: &TestArgs) -> Result<(), Error> {
     let request = v1::TestPolicyRequest {
-        subject: Some(arguments.client.wire()),
+        subject: Some(arguments.client.wire(&app.tenant().await?)),
         action: v1::PolicyAction::from(arguments.action).into(),
         topic: arguments.topic.clone().unwrap_or_default(),
         qos: arguments.qos,
@@ -289,7 +280,7 @@ async fn test(app: &mut App<'_>, arguments: &TestArgs) -> Result<(), Error> {
 }
 
 async fn explain(app: &mut App<'_>, arguments: &ExplainArgs) -> Result<(), Error> {
-    let request = v1::ExplainPolicyRequest { subject: Some(arguments.wire()) };
+    let request = v1::ExplainPolicyRequest { subject: Some(arguments.wire(&app.tenant().await?)) };
     let call = |channel, request| async move { PoliciesClient::new(channel).explain(request).await };
     let answer = app.api()?.read(request, call).await?;
     let list = List::<PolicyStatement>::new(answer.revision, answer.statements);
