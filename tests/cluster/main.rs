@@ -13,6 +13,7 @@ mod first_use;
 mod followed;
 mod founding;
 mod imported;
+mod isolation;
 mod issuing;
 mod kept;
 mod keys;

@@ -1,0 +1,77 @@
+//! Tenant isolation. `rpcs`, `routes` and `pages` each hold a table that must cover the whole of their interface, and run it
+//! against two tenants that use the same names. `cases` and `commands` test individual rules.
+
+mod cases;
+mod commands;
+mod pages;
+mod routes;
+mod rpcs;
+mod transport;
+mod world;
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use anyhow::{Result, ensure};
+
+use transport::Reply;
+use world::{Aim, RIVAL, World};
+
+/// What a call that is scoped to `acme` may expect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Expect {
+    /// It succeeds within `acme`, and fails wherever the request refers to the other tenant.
+    OwnOnly,
+    /// It always fails.
+    Refused,
+    /// It may succeed whatever the request refers to.
+    Harmless,
+}
+
+/// A request in one of the tables.
+#[derive(Debug, PartialEq)]
+struct Case<R> {
+    /// `Service.Method`, or the HTTP method and route.
+    name: &'static str,
+    expect: Expect,
+    request: R,
+}
+
+/// Fails unless the table has a case for everything that is served, and for nothing else.
+fn check_coverage<R>(table: &[Case<R>], served: &BTreeSet<String>) -> Result<()> {
+    let covered: BTreeSet<_> = table.iter().map(|case| case.name.to_owned()).collect();
+    let (missing, stale): (Vec<_>, Vec<_>) =
+        (served.difference(&covered).collect(), covered.difference(served).collect());
+    ensure!(missing.is_empty() && stale.is_empty(), "add cases for {missing:?}; remove those for {stale:?}");
+    Ok(())
+}
+
+/// Sends each case three ways: naming the other tenant, naming only its ids and secrets, and aimed at `acme` without
+/// naming it. No call may change or reveal anything outside `acme`.
+async fn check_isolation<R: Debug + PartialEq>(
+    world: &mut World,
+    table: impl Fn(&Aim<'_>) -> Vec<Case<R>>,
+    send: impl AsyncFn(&Case<R>) -> Result<Reply>,
+) -> Result<()> {
+    let own = table(&world.aim_at_acme());
+    let by_name = table(&Aim { tenant: RIVAL, of: &world.rival, fresh: "new", spare: &world.rival.material });
+    let by_id = table(&Aim { tenant: "", of: &world.rival, fresh: "new", spare: &world.rival.material });
+    let foreign = [by_name, by_id].into_iter().flat_map(|all| all.into_iter().zip(&own));
+    let foreign: Vec<_> = foreign.filter(|(case, own)| case != *own).map(|(case, _)| (case, false)).collect();
+    let before = world.state_outside_acme().await?;
+    for (case, is_own) in foreign.into_iter().chain(own.into_iter().map(|case| (case, true))) {
+        let reply = send(&case).await?;
+        let is_expected = match case.expect {
+            Expect::OwnOnly => reply.is_ok == is_own,
+            Expect::Refused => !reply.is_ok,
+            Expect::Harmless => true,
+        };
+        ensure!(is_expected, "{} (own tenant: {is_own}): {reply}", case.name);
+        if let Some(secret) = world.leaked(&reply) {
+            anyhow::bail!("{} reveals {secret:?}: {reply}", case.name);
+        }
+        let after = world.state_outside_acme().await?;
+        ensure!(after == before, "{} changed another tenant:\n{before}\n\n{after}", case.name);
+    }
+    world.expect_no_message_for_rival().await
+}

@@ -1,0 +1,118 @@
+//! Every route of the console.
+
+use anyhow::{Context, Result, ensure};
+
+use super::Expect::{Harmless, OwnOnly, Refused};
+use super::transport::{Http, Reply, routes_in};
+use super::world::{ACME, Aim, RIVAL, World, administrator, browser};
+use super::{Case, Expect, check_coverage, check_isolation};
+
+const ROUTER: &str = include_str!("../../../control-plane/control/src/console/mod.rs");
+
+/// The path with its query, and the form.
+type Page = Case<(String, String)>;
+
+fn table(aim: &Aim<'_>) -> Vec<Page> {
+    [pages(aim), changes(aim), forms(aim)].into_iter().flatten().collect()
+}
+
+fn page(name: &'static str, expect: Expect, target: &str, form: &str) -> Page {
+    Case { name, expect, request: (target.to_owned(), form.to_owned()) }
+}
+
+fn pages(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Page> {
+    let get = |name, expect, target: &str| page(name, expect, target, "");
+    let in_path = if tenant.is_empty() { ACME } else { tenant };
+    let revision = of.cut_revision;
+    vec![
+        get("GET /", OwnOnly, "/"),
+        get("GET /live/now", OwnOnly, "/live/now"),
+        get("GET /sign-in", OwnOnly, "/sign-in"),
+        get("GET /console.css", Harmless, "/console.css"),
+        get("GET /console.js", Harmless, "/console.js"),
+        get("GET /find", OwnOnly, &format!("/find?q={in_path}/p")),
+        get("GET /find", OwnOnly, "/find?q=online"),
+        get("GET /find", Harmless, &format!("/find?q={}", of.registered.id)),
+        get("GET /find", Harmless, &format!("/find?q={}", of.token_id)),
+        get("GET /devices", OwnOnly, &format!("/devices?tenant={tenant}")),
+        get("GET /devices/{tenant}/{name}", OwnOnly, &format!("/devices/{in_path}/pump")),
+        // Live parts report errors within the stream.
+        get("GET /live/devices/{tenant}/{name}", Harmless, &format!("/live/devices/{in_path}/pump")),
+        get("GET /values/{tenant}/{name}", Harmless, &format!("/values/{in_path}/pump")),
+        get("GET /live/values/{tenant}/{name}", Harmless, &format!("/live/values/{in_path}/pump")),
+        get("GET /fences/{revision}", Harmless, &format!("/fences/{revision}")),
+        get("GET /live/fences/{revision}", Harmless, &format!("/live/fences/{revision}")),
+        get("GET /issue", Harmless, &format!("/issue?tenant={tenant}")),
+        get("GET /credentials", OwnOnly, &format!("/credentials?tenant={tenant}")),
+        get("GET /root/{tenant}/{authority}/ca.pem", OwnOnly, &format!("/root/{in_path}/factory/ca.pem")),
+        get("GET /policies", OwnOnly, &format!("/policies?tenant={tenant}")),
+        get("GET /nodes", Refused, "/nodes"),
+        get("GET /audit", OwnOnly, "/audit"),
+        get("GET /audit/verify", Refused, "/audit/verify"),
+        get("GET /settings", OwnOnly, "/settings"),
+        get("GET /settings/{key}", Harmless, "/settings/anonymous?value=allow"),
+        get("GET /access", OwnOnly, "/access"),
+    ]
+}
+
+fn changes(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Page> {
+    let targets = [
+        ("certificate", of.registered.id.as_str(), OwnOnly),
+        ("token", &of.token_id, OwnOnly),
+        ("password", "user", OwnOnly),
+        ("label", "site%3Dnorth", OwnOnly),
+        ("device", "pump", OwnOnly),
+        ("authority", "factory", OwnOnly),
+        ("tenant", RIVAL, Refused),
+    ];
+    let both = |(kind, name, expect): (&str, &str, Expect)| {
+        let target = format!("/change?transition=suspend&kind={kind}&tenant={tenant}&name={name}");
+        // The preview shows an error as part of the page.
+        [page("GET /change", Harmless, &target, ""), page("POST /change", expect, &target, "comment=x")]
+    };
+    targets.into_iter().flat_map(both).collect()
+}
+
+fn forms(&Aim { tenant, of, fresh, .. }: &Aim<'_>) -> Vec<Page> {
+    let remove = |name: &str| format!("/access/{name}/remove?tenant={tenant}");
+    let resume = format!("/change?transition=reactivate&kind=authority&tenant={tenant}&name=factory");
+    vec![
+        page("POST /change", OwnOnly, &resume, "comment=x"),
+        page("POST /issue", OwnOnly, "/issue", &format!("tenant={tenant}&device={fresh}")),
+        page("POST /settings", Refused, "/settings", "key=anonymous&value=allow"),
+        page("POST /access", OwnOnly, "/access", &format!("name=r-ci&role=auditor&tenant={tenant}")),
+        page("POST /access/{name}/remove", OwnOnly, &remove(&of.api_token), ""),
+        page("POST /access/{name}/remove", OwnOnly, &remove("ci"), ""),
+        page("POST /sign-in", Refused, "/sign-in", "link=unknown.1"),
+        page("POST /sign-out", OwnOnly, "/sign-out", ""),
+    ]
+}
+
+async fn send(client: &Http, Case { name, request: (target, form), .. }: &Page) -> Result<Reply> {
+    client.send(name.split(' ').next().context("a method")?, target, form).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_page_lets_a_tenants_administrator_change_or_see_another_tenant() -> Result<()> {
+    let mut world = World::start().await?;
+    check_coverage(&table(&world.aim_at_acme()), &routes_in(ROUTER).collect())?;
+    let client = browser(&world.lab, administrator(&world.lab, ACME, "olga").await?).await?;
+    Box::pin(check_isolation(&mut world, table, async |case| send(&client, case).await)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn previews_change_nothing_and_a_change_stays_in_the_tenant_it_names() -> Result<()> {
+    let world = World::start().await?;
+    let client = browser(&world.lab, world.lab.channel(0)?).await?;
+    let before = world.whole_state().await?;
+    let all = table(&Aim { tenant: ACME, ..world.aim_at_acme() });
+    for case in all.iter().filter(|case| matches!(case.name, "GET /change" | "GET /settings/{key}")) {
+        let reply = send(&client, case).await?;
+        ensure!(reply.is_ok && world.whole_state().await? == before, "{case:?}: {reply}");
+    }
+    let before = world.state_outside_acme().await?;
+    let target = format!("/change?transition=suspend&kind=token&tenant={ACME}&name={}", world.rival.token_id);
+    let reply = client.send("POST", &target, "comment=x").await?;
+    ensure!(!reply.is_ok && world.state_outside_acme().await? == before, "{reply}");
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! Every route of the REST API.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::Expect::{Harmless, OwnOnly, Refused};
+use super::transport::{Http, Reply, routes_in};
+use super::world::{ACME, Aim, ISSUER, World, api_client};
+use super::{Case, Expect, check_coverage, check_isolation};
+
+const PREFIX: &str = "/api/v1";
+const ROUTER: &str = include_str!("../../../control-plane/control/src/rest/mod.rs");
+
+#[derive(Debug, PartialEq)]
+struct Request {
+    /// Replaces the parameter in the route's path.
+    argument: String,
+    /// The value of `?tenant=`; empty to leave it out.
+    tenant: String,
+    body: Value,
+}
+
+type Route = Case<Request>;
+
+/// `tenant` goes into the query; bodies take theirs from `aim`.
+fn table(aim: &Aim<'_>, tenant: &str) -> Vec<Route> {
+    let rows = [
+        reads(aim),
+        additions(aim),
+        states(aim),
+        removals(aim),
+        vec![("GET /audit", OwnOnly, String::new(), Value::Null)],
+    ];
+    let route = |(name, expect, argument, body): Row| Case {
+        name,
+        expect,
+        request: Request { argument, tenant: tenant.to_owned(), body },
+    };
+    rows.into_iter().flatten().map(route).collect()
+}
+
+type Row = (&'static str, Expect, String, Value);
+
+fn reads(Aim { of, .. }: &Aim<'_>) -> Vec<Row> {
+    let revision = of.cut_revision.to_string();
+    let all = [
+        ("GET /openapi.json", Harmless, ""),
+        ("GET /status", Harmless, ""),
+        ("GET /fences/{revision}", Harmless, &revision),
+        ("GET /sessions", OwnOnly, ""),
+        ("GET /refusals", OwnOnly, ""),
+        ("GET /administrators", OwnOnly, ""),
+        ("GET /access", OwnOnly, ""),
+        ("GET /tenants", OwnOnly, ""),
+        ("GET /authorities", OwnOnly, ""),
+        ("GET /devices", OwnOnly, ""),
+        ("GET /devices/{name}", OwnOnly, "pump"),
+        ("GET /certificates", OwnOnly, ""),
+        ("GET /certificates/{id}", OwnOnly, &of.registered.id),
+        ("GET /passwords", OwnOnly, ""),
+        ("GET /tokens", OwnOnly, ""),
+        ("GET /policies", OwnOnly, ""),
+        ("GET /policies/{name}", OwnOnly, "open"),
+        ("GET /settings", OwnOnly, ""),
+        ("GET /settings/{key}", OwnOnly, "lease"),
+        ("GET /messages", OwnOnly, ""),
+    ];
+    all.into_iter().map(|(name, expect, argument)| (name, expect, argument.to_owned(), Value::Null)).collect()
+}
+
+fn additions(&Aim { tenant, fresh, spare, .. }: &Aim<'_>) -> Vec<Row> {
+    let tenant = Some(tenant).filter(|tenant| !tenant.is_empty());
+    let all = [
+        ("POST /tenants", Refused, "", json!({"name": "third"})),
+        ("PUT /settings/{key}", Refused, "anonymous", json!({"value": "allow"})),
+        ("DELETE /settings/{key}", Refused, "client_certificate", Value::Null),
+        // The other tenant has a token of this name.
+        ("POST /access", OwnOnly, "", json!({"name": "r-ci", "role": "auditor", "tenant": tenant})),
+        ("POST /devices", OwnOnly, "", json!({"name": fresh})),
+        ("POST /passwords", OwnOnly, "", json!({"username": fresh, "device": fresh})),
+        ("POST /tokens", OwnOnly, "", json!({"device": fresh, "text": spare.token_text})),
+        ("POST /certificates", OwnOnly, "", json!({"device": fresh, "authority": "factory"})),
+        ("POST /certificates/register", OwnOnly, "", json!({"device": fresh, "certificate": spare.leaf_pem})),
+        ("POST /authorities", OwnOnly, "", json!({"name": fresh})),
+        (
+            "POST /authorities/trust",
+            OwnOnly,
+            "",
+            json!({"name": "spare", "certificate": spare.authority_pem}),
+        ),
+        ("PUT /authorities/{name}/registration", OwnOnly, "plant", json!({"registration": "on-first-use"})),
+        ("POST /policies", OwnOnly, "", json!({"name": fresh, "text": "allow connect"})),
+        ("POST /policies/{name}/attach", OwnOnly, "open", json!({"device": "pump"})),
+        ("POST /messages", OwnOnly, "", json!({"topic": "commands", "payload": "stop"})),
+    ];
+    all.into_iter().map(|(name, expect, argument, body)| (name, expect, argument.to_owned(), body)).collect()
+}
+
+fn states(&Aim { tenant, of, .. }: &Aim<'_>) -> Vec<Row> {
+    let targets = [
+        ("PUT /devices/{name}/state", "pump"),
+        ("PUT /certificates/{id}/state", &of.pump.certificate.id),
+        ("PUT /passwords/{username}/state", "user"),
+        ("PUT /tokens/{id}/state", &of.token_id),
+    ];
+    let selectors = [
+        json!({"serial": {"number": "7", "issuer": ISSUER}}),
+        json!({"certificate": of.registered.id}),
+        json!({"token": of.token_id}),
+        json!({"device": "pump"}),
+        json!({"label": "site=north"}),
+        json!({"password": "user"}),
+        json!({"authority": "factory"}),
+        json!({"issued_before": {"time": "2126-01-01T00:00:00Z"}}),
+    ];
+    let put =
+        |(name, argument): (_, &str)| (name, OwnOnly, argument.to_owned(), json!({"state": "suspended"}));
+    let post = |expect, selector: Value| {
+        ("POST /transitions", expect, String::new(), json!({"selector": selector, "state": "suspended"}))
+    };
+    let whole = post(Refused, json!({"tenant": if tenant.is_empty() { "default" } else { tenant }}));
+    targets
+        .map(put)
+        .into_iter()
+        .chain(selectors.map(|selector| post(OwnOnly, selector)))
+        .chain([whole])
+        .collect()
+}
+
+fn removals(Aim { of, .. }: &Aim<'_>) -> Vec<Row> {
+    vec![
+        ("POST /policies/{name}/detach", OwnOnly, "open".to_owned(), json!({"all": true})),
+        ("DELETE /policies/{name}", OwnOnly, "open".to_owned(), Value::Null),
+        ("DELETE /access/{name}", OwnOnly, of.api_token.clone(), Value::Null),
+        ("DELETE /access/{name}", OwnOnly, "ci".to_owned(), Value::Null),
+    ]
+}
+
+async fn send(client: &Http, Case { name, request, .. }: &Route, extra: &str) -> Result<Reply> {
+    let (method, route) = name.split_once(' ').context("a method and a route")?;
+    let segment =
+        |segment: &'static str| if segment.starts_with('{') { request.argument.as_str() } else { segment };
+    let path = route.split('/').map(segment).collect::<Vec<_>>().join("/");
+    let tenant = if request.tenant.is_empty() { String::new() } else { format!("tenant={}", request.tenant) };
+    let filter = if *name == "GET /messages" { "filter=%23" } else { "" };
+    let query =
+        [&tenant, filter, extra].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("&");
+    let body = if request.body.is_null() { String::new() } else { request.body.to_string() };
+    client.send(method, &format!("{PREFIX}{path}?{query}"), &body).await
+}
+
+/// The operations in `openapi.json` that `is_wanted` accepts.
+async fn documented(client: &Http, is_wanted: impl Fn(&Value) -> bool) -> Result<BTreeSet<String>> {
+    let reply = client.send("GET", &format!("{PREFIX}/openapi.json"), "").await?.to_string();
+    let document: Value = serde_json::from_str(reply.split_once("\r\n\r\n").context("a body")?.1)?;
+    let mut names = BTreeSet::new();
+    for (path, item) in document["paths"].as_object().context("paths")? {
+        let operations = item.as_object().context("operations")?.iter().filter(|(_, one)| is_wanted(one));
+        names.extend(
+            operations.map(|(method, _)| format!("{} {}", method.to_uppercase(), path.replace(PREFIX, ""))),
+        );
+    }
+    Ok(names)
+}
+
+async fn check(is_bound: bool) -> Result<()> {
+    let mut world = World::start().await?;
+    let client = api_client(&world.lab, if is_bound { ACME } else { "" }, "caller").await?;
+    let table = |aim: &Aim<'_>| table(aim, if is_bound { aim.tenant } else { ACME });
+    let mut served = documented(&client, |_| true).await?;
+    served.extend(routes_in(ROUTER).map(|name| name.replace(PREFIX, "")));
+    check_coverage(&table(&world.aim_at_acme()), &served)?;
+    check_isolation(&mut world, table, async |case| send(&client, case, "").await).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_route_lets_a_tenants_token_change_or_see_another_tenant() -> Result<()> {
+    Box::pin(check(true)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_route_leaves_the_tenant_that_a_cluster_wide_token_names() -> Result<()> {
+    Box::pin(check(false)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_honours_or_refuses_a_dry_run() -> Result<()> {
+    let world = World::start().await?;
+    let client = api_client(&world.lab, "", "caller").await?;
+    let has_dry_run = |operation: &Value| {
+        operation["parameters"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == "dry_run"))
+    };
+    let supported = documented(&client, has_dry_run).await?;
+    let before = world.whole_state().await?;
+    for mut case in table(&world.aim_at_acme(), ACME).into_iter().filter(|case| !case.name.starts_with("GET"))
+    {
+        if case.expect == Refused {
+            // Without a scope, these requests would succeed.
+            case.request.tenant.clear();
+        }
+        for spelling in ["dry_run", "dry-run", "dryRun"] {
+            let reply = send(&client, &case, &format!("{spelling}=true")).await?;
+            ensure!(reply.is_ok == supported.contains(case.name), "{} with {spelling}: {reply}", case.name);
+            let after = world.whole_state().await?;
+            ensure!(after == before, "{} with {spelling} changed something:\n{before}\n\n{after}", case.name);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,358 @@
+//! Every RPC in the `.proto` files.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use rcgen::{CertificateParams, KeyPair};
+use revoq_proto::v1;
+use revoq_proto::v1::Transition::{Reactivate, Suspend};
+use revoq_proto::v1::selector::Selector;
+
+use super::Expect::{Harmless, OwnOnly, Refused};
+use super::transport::grpc;
+use super::world::{ACME, Aim, ISSUER, World, administrator, all_clients, message, selector, verifier};
+use super::{Case, Expect, check_coverage, check_isolation};
+
+type Rpc = Case<Vec<u8>>;
+
+/// For nodes and holders of a cluster secret, never for administrators.
+const INTERNAL: [&str; 29] = [
+    "Backups.AuditBySecret",
+    "Backups.TakeBySecret",
+    "Founding.Admit",
+    "Founding.Meet",
+    "Founding.Resize",
+    "Joining.Invite",
+    "Mesh.Link",
+    "Messages.Pages",
+    "Messages.Resume",
+    "Messages.Retained",
+    "Messages.Serve",
+    "Node.FirstUse",
+    "Node.IssueServerCertificate",
+    "Node.Join",
+    "Node.Leave",
+    "Node.LookUp",
+    "Node.LookUpDetails",
+    "Node.LookUpPassword",
+    "Node.LookUpUser",
+    "Node.Watch",
+    "Peer.Brokers",
+    "Peer.Features",
+    "Peer.Fence",
+    "Peer.Liaise",
+    "Peer.Publish",
+    "Peer.Sessions",
+    "Peer.Tap",
+    "Raft.Call",
+    "Raft.Snapshot",
+];
+
+#[expect(clippy::needless_pass_by_value, reason = "keeps the tables short")]
+fn rpc(name: &'static str, expect: Expect, request: impl Message) -> Rpc {
+    Case { name, expect, request: request.encode_to_vec() }
+}
+
+fn table(aim: &Aim<'_>, csr: &[u8]) -> Vec<Rpc> {
+    let internal = INTERNAL.iter().map(|name| rpc(name, Refused, ())).collect();
+    let parts =
+        [internal, cluster(), administrators(aim), certificates(aim, csr), logins(aim), policies(aim)];
+    // Audit entries come last, so that they include the refusals of the other cases.
+    let audit =
+        rpc("Audit.List", OwnOnly, message!(ListAuditRequest, tenant: aim.tenant, page_size: 1_000_u32));
+    parts.into_iter().chain([messages(aim), selected(aim)]).flatten().chain([audit]).collect()
+}
+
+fn cluster() -> Vec<Rpc> {
+    let seats = vec![message!(Seat, name: "elsewhere", address: "127.0.0.1:1")];
+    vec![
+        rpc("Cluster.Root", OwnOnly, ()),
+        rpc("Cluster.Status", Harmless, ()),
+        rpc("Cluster.CreateJoinToken", Refused, message!(CreateJoinTokenRequest, kind: v1::NodeKind::Broker)),
+        rpc("Cluster.RemoveNode", Refused, message!(RemoveNodeRequest, node: 2_u64)),
+        rpc("Cluster.Resize", Refused, message!(ResizeRequest, replicas: seats)),
+        rpc("Cluster.Restore", Refused, ()),
+        rpc("Nodes.Drain", Refused, message!(DrainNodeRequest, node: "2")),
+        rpc("Nodes.Undrain", Refused, message!(UndrainNodeRequest, node: "2")),
+        rpc("Nodes.Rebalance", Refused, ()),
+        rpc("Backups.Take", Refused, ()),
+        rpc("Backups.Replay", Refused, ()),
+        rpc("Credentials.Watch", Refused, message!(WatchRequest, revision: 1_u64)),
+        rpc("Settings.List", OwnOnly, ()),
+        rpc("Settings.Set", Refused, message!(SetSettingRequest, key: "anonymous", value: "allow")),
+        rpc(
+            "Settings.Rehearse",
+            Refused,
+            message!(RehearseSettingRequest, key: "anonymous", value: "refuse"),
+        ),
+        rpc("Tenants.Create", Refused, message!(CreateTenantRequest, name: "third")),
+        rpc("Tenants.List", OwnOnly, ()),
+    ]
+}
+
+fn administrators(&Aim { tenant, of, fresh, .. }: &Aim<'_>) -> Vec<Rpc> {
+    let role = v1::Role::Auditor;
+    let within = message!(RoleWithin, tenant: tenant, role: role);
+    vec![
+        rpc("Administrators.Issue", Refused, message!(IssueAdministratorRequest, name: fresh, role: role)),
+        rpc(
+            "Administrators.Issue",
+            OwnOnly,
+            message!(IssueAdministratorRequest, name: fresh, within: within),
+        ),
+        // The other tenant has a token of this name.
+        rpc(
+            "Administrators.CreateAccess",
+            OwnOnly,
+            message!(CreateAccessRequest, tenant: tenant, name: "r-ci", role: role),
+        ),
+        rpc("Administrators.List", OwnOnly, ()),
+        rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: &of.api_token)),
+        rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: "ci")),
+        rpc("Administrators.Remove", OwnOnly, message!(RemoveAdministratorRequest, name: fresh)),
+        rpc("Administrators.SignIn", Harmless, ()),
+    ]
+}
+
+fn certificates(&Aim { tenant, of, fresh, spare }: &Aim<'_>, csr: &[u8]) -> Vec<Rpc> {
+    let (authority, leaf) = (spare.authority_pem.clone(), spare.leaf_pem.clone());
+    let first_use = v1::FirstUse::default();
+    let sign = message!(SignCertificateRequest, tenant: tenant, device: fresh, authority: "factory", csr: csr.to_vec());
+    let by_id = || selector(Selector::CertificateId(of.registered.id.clone()));
+    vec![
+        rpc("Authorities.Create", OwnOnly, message!(CreateAuthorityRequest, tenant: tenant, name: fresh)),
+        rpc(
+            "Authorities.Trust",
+            OwnOnly,
+            message!(TrustAuthorityRequest, tenant: tenant, name: "spare", certificate: authority),
+        ),
+        rpc(
+            "Authorities.SetFirstUse",
+            OwnOnly,
+            message!(SetFirstUseRequest, tenant: tenant, name: "plant", first_use: first_use),
+        ),
+        rpc("Authorities.List", OwnOnly, message!(ListAuthoritiesRequest, tenant: tenant)),
+        rpc("Authorities.Root", OwnOnly, message!(AuthorityName, tenant: tenant, name: "factory")),
+        rpc("Devices.Create", OwnOnly, message!(CreateDeviceRequest, tenant: tenant, name: fresh)),
+        rpc("Devices.List", OwnOnly, message!(ListDevicesRequest, tenant: tenant)),
+        rpc("Devices.Show", OwnOnly, message!(DeviceName, tenant: tenant, name: "pump")),
+        rpc(
+            "Certificates.Issue",
+            OwnOnly,
+            message!(IssueCertificateRequest, tenant: tenant, device: fresh, authority: "factory"),
+        ),
+        rpc("Certificates.Sign", OwnOnly, sign),
+        rpc(
+            "Certificates.Register",
+            OwnOnly,
+            message!(RegisterCertificateRequest, tenant: tenant, device: fresh, certificate: leaf),
+        ),
+        rpc("Certificates.List", OwnOnly, message!(ListCertificatesRequest, tenant: tenant)),
+        rpc("Certificates.Show", OwnOnly, by_id()),
+        rpc("Certificates.Show", OwnOnly, selector(of.pump.selector())),
+        rpc("Certificates.Show", OwnOnly, selector(serial())),
+        rpc("Certificates.Explain", OwnOnly, by_id()),
+        rpc("Certificates.Explain", OwnOnly, selector(serial())),
+    ]
+}
+
+fn logins(&Aim { tenant, of, fresh, spare }: &Aim<'_>) -> Vec<Rpc> {
+    let password = |username: &str| message!(SetPasswordRequest, tenant: tenant, username: username, device: fresh, verifier: verifier());
+    vec![
+        rpc("Passwords.Set", OwnOnly, password(fresh)),
+        rpc("Passwords.Set", Refused, password(&of.material.token_text)),
+        rpc("Passwords.List", OwnOnly, message!(ListPasswordsRequest, tenant: tenant)),
+        rpc("Passwords.Show", OwnOnly, message!(PasswordName, tenant: tenant, username: "user")),
+        rpc(
+            "Tokens.Create",
+            OwnOnly,
+            message!(CreateTokenRequest, tenant: tenant, device: fresh, text: &spare.token_text),
+        ),
+        rpc("Tokens.List", OwnOnly, message!(ListTokensRequest, tenant: tenant)),
+        rpc("Tokens.Show", OwnOnly, message!(ShowTokenRequest, id: &of.token_id)),
+    ]
+}
+
+fn policies(&Aim { tenant, fresh, .. }: &Aim<'_>) -> Vec<Rpc> {
+    let policy = message!(Policy, tenant: tenant, name: fresh, text: "allow connect");
+    let attach = message!(AttachPolicyRequest, tenant: tenant, policy: fresh, clients: all_clients());
+    let subject = || message!(PolicySubject, tenant: tenant, device: "pump");
+    let map = message!(TopicMap, tenant: tenant, theirs: "mine/#", ours: "all/${device}/#");
+    let unmap = message!(TopicMap, tenant: tenant, theirs: "me/#");
+    vec![
+        rpc("Policies.Apply", OwnOnly, message!(ApplyPolicyRequest, policy: policy)),
+        rpc("Policies.Attach", OwnOnly, attach),
+        rpc("Policies.List", OwnOnly, message!(ListPoliciesRequest, tenant: tenant)),
+        rpc("Policies.Show", OwnOnly, message!(PolicyName, tenant: tenant, name: "open")),
+        rpc(
+            "Policies.Test",
+            OwnOnly,
+            message!(TestPolicyRequest, subject: subject(), action: v1::PolicyAction::Connect),
+        ),
+        rpc("Policies.Explain", OwnOnly, message!(ExplainPolicyRequest, subject: subject())),
+        rpc("Policies.Delete", OwnOnly, message!(PolicyName, tenant: tenant, name: "open")),
+        rpc("TopicMaps.Set", OwnOnly, message!(SetTopicMapRequest, map: map)),
+        rpc("TopicMaps.List", OwnOnly, message!(ListTopicMapsRequest, tenant: tenant)),
+        rpc("TopicMaps.Delete", OwnOnly, message!(SetTopicMapRequest, map: unmap)),
+    ]
+}
+
+fn messages(&Aim { tenant, .. }: &Aim<'_>) -> Vec<Rpc> {
+    let everything = v1::follow_request::Of::Filter("#".to_owned());
+    vec![
+        rpc("Topics.Follow", OwnOnly, message!(FollowRequest, tenant: tenant, of: everything)),
+        rpc(
+            "Topics.Publish",
+            OwnOnly,
+            message!(PublishRequest, tenant: tenant, topic: "commands", payload: "stop"),
+        ),
+        rpc("Retained.List", OwnOnly, message!(ListRetainedRequest, tenant: tenant, filter: "#")),
+        rpc("Retained.Delete", OwnOnly, message!(DeleteRetainedRequest, tenant: tenant, filter: "#")),
+        rpc("Sessions.List", OwnOnly, ()),
+        rpc("Sessions.List", OwnOnly, message!(ListSessionsRequest, client_id: "online")),
+        rpc("Sessions.Refused", OwnOnly, ()),
+        rpc("Sessions.Show", OwnOnly, message!(ShowSessionsRequest, tenant: tenant, client_id: "offline")),
+        rpc(
+            "Sessions.Purge",
+            OwnOnly,
+            message!(PurgeSessionRequest, tenant: tenant, device: "pump", client_id: "offline"),
+        ),
+        rpc("Sessions.Disconnect", OwnOnly, message!(DisconnectSessionsRequest, client_id: "online")),
+    ]
+}
+
+fn serial() -> Selector {
+    Selector::Serial(message!(SerialNumber, issuer_text: ISSUER, serial: vec![7]))
+}
+
+/// One selector of each kind, except that of a whole tenant.
+fn selectors(&Aim { tenant, of, .. }: &Aim<'_>) -> [Selector; 9] {
+    let label = message!(Label, key: "site", value: "north");
+    [
+        Selector::CertificateId(of.registered.id.clone()),
+        of.pump.selector(),
+        serial(),
+        Selector::TokenId(of.token_id.clone()),
+        Selector::Password(message!(PasswordName, tenant: tenant, username: "user")),
+        Selector::Device(message!(DeviceName, tenant: tenant, name: "pump")),
+        Selector::Label(message!(DeviceLabel, tenant: tenant, label: label)),
+        Selector::Authority(message!(AuthorityName, tenant: tenant, name: "factory")),
+        Selector::IssuedBefore(message!(IssuedBefore, tenant: tenant, time_ms: 4_000_000_000_000_u64)),
+    ]
+}
+
+/// The RPCs that take a selector, with each kind.
+fn selected(aim: &Aim<'_>) -> Vec<Rpc> {
+    let cases = |of: Selector, change: Expect| {
+        let of = || selector(of.clone());
+        [
+            rpc("Sessions.List", OwnOnly, message!(ListSessionsRequest, selector: of())),
+            rpc("Sessions.Disconnect", OwnOnly, message!(DisconnectSessionsRequest, selector: of())),
+            rpc(
+                "Credentials.Transition",
+                change,
+                message!(TransitionRequest, selector: of(), transition: Suspend, dry_run: true),
+            ),
+            rpc(
+                "Credentials.Transition",
+                change,
+                message!(TransitionRequest, selector: of(), transition: Suspend),
+            ),
+            rpc(
+                "Credentials.Transition",
+                change,
+                message!(TransitionRequest, selector: of(), transition: Reactivate),
+            ),
+        ]
+    };
+    let whole = cases(Selector::Tenant(aim.tenant.to_owned()), Harmless);
+    let fence = rpc("Credentials.Fence", Harmless, message!(FenceRequest, revision: aim.of.cut_revision));
+    selectors(aim).into_iter().flat_map(|of| cases(of, OwnOnly)).chain(whole).chain([fence]).collect()
+}
+
+fn dry_runs(aim: &Aim<'_>) -> Vec<Rpc> {
+    let tenant = aim.tenant;
+    let map = message!(TopicMap, tenant: tenant, theirs: "state/#", ours: "all/${device}/#");
+    let unmap = message!(TopicMap, tenant: tenant, theirs: "me/#");
+    let purge =
+        message!(PurgeSessionRequest, tenant: tenant, device: "pump", client_id: "offline", dry_run: true);
+    let mut all = vec![
+        rpc("TopicMaps.Set", OwnOnly, message!(SetTopicMapRequest, map: map, dry_run: true)),
+        rpc("TopicMaps.Delete", OwnOnly, message!(SetTopicMapRequest, map: unmap, dry_run: true)),
+        rpc("Sessions.Purge", OwnOnly, purge),
+        rpc(
+            "Retained.Delete",
+            OwnOnly,
+            message!(DeleteRetainedRequest, tenant: tenant, filter: "#", dry_run: true),
+        ),
+        rpc("Nodes.Rebalance", OwnOnly, message!(RebalanceRequest, dry_run: true)),
+        rpc("Settings.Rehearse", OwnOnly, message!(RehearseSettingRequest, key: "anonymous", value: "allow")),
+    ];
+    for of in selectors(aim).into_iter().chain([Selector::Tenant(tenant.to_owned())]) {
+        let request = message!(TransitionRequest, selector: selector(of), transition: v1::Transition::Revoke, dry_run: true);
+        all.push(rpc("Credentials.Transition", OwnOnly, request));
+    }
+    all
+}
+
+/// `Service.Method` of each RPC whose request has a field of this name, or of all.
+fn served(with_field: Option<&str>) -> Result<BTreeSet<String>> {
+    let files = FileDescriptorSet::decode(revoq_proto::FILE_DESCRIPTOR_SET)?.file;
+    let has_field = |input: &str, name: &str| {
+        let mut messages = files.iter().flat_map(|file| &file.message_type);
+        let request = messages.find(|message| input.strip_prefix(".revoq.v1.") == Some(message.name()));
+        request.is_some_and(|request| request.field.iter().any(|field| field.name() == name))
+    };
+    let mut names = BTreeSet::new();
+    for service in files.iter().flat_map(|file| &file.service) {
+        let methods = service.method.iter();
+        let methods =
+            methods.filter(|method| with_field.is_none_or(|name| has_field(method.input_type(), name)));
+        names.extend(methods.map(|method| format!("{}.{}", service.name(), method.name())));
+    }
+    Ok(names)
+}
+
+async fn check(is_bound: bool) -> Result<()> {
+    let mut world = World::start().await?;
+    let csr = CertificateParams::default().serialize_request(&KeyPair::generate()?)?.der().to_vec();
+    let table = |aim: &Aim<'_>| table(aim, &csr);
+    check_coverage(&table(&world.aim_at_acme()), &served(None)?)?;
+    let (channel, scope) = match is_bound {
+        true => (administrator(&world.lab, ACME, "olga").await?, None),
+        false => (world.lab.channel(0)?, Some(ACME)),
+    };
+    check_isolation(&mut world, table, async |case| {
+        grpc(channel.clone(), case.name, scope, &case.request).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_rpc_lets_a_tenants_administrator_change_or_see_another_tenant() -> Result<()> {
+    Box::pin(check(true)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_rpc_leaves_the_scope_that_a_cluster_administrator_requests() -> Result<()> {
+    Box::pin(check(false)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
+    let world = World::start().await?;
+    let table = dry_runs(&Aim { tenant: ACME, ..world.aim_at_acme() });
+    let mut dry = served(Some("dry_run"))?;
+    dry.insert("Settings.Rehearse".to_owned());
+    check_coverage(&table, &dry)?;
+    let before = world.whole_state().await?;
+    for Case { name, request, .. } in table {
+        let reply = grpc(world.lab.channel(0)?, name, None, &request).await?;
+        ensure!(reply.is_ok, "{name}: {reply}");
+        let after = world.whole_state().await?;
+        ensure!(after == before, "{name} changed something:\n{before}\n\n{after}");
+    }
+    Ok(())
+}

@@ -1,0 +1,144 @@
+//! gRPC and HTTP clients that return responses as bytes, so that any response can be searched.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use bytes::{Buf as _, BufMut as _, Bytes};
+use revoq_proto::TENANT_SCOPE;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A response, or an error with its text, and the request that caused it.
+pub(super) struct Reply {
+    pub(super) is_ok: bool,
+    pub(super) sent: Vec<u8>,
+    pub(super) received: Vec<u8>,
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&String::from_utf8_lossy(&self.received))
+    }
+}
+
+/// Calls `Service.Method`, optionally scoped to a tenant. Only the first message of a stream is read.
+pub(super) async fn grpc(channel: Channel, name: &str, scope: Option<&str>, message: &[u8]) -> Result<Reply> {
+    let mut request = Request::new(Bytes::copy_from_slice(message));
+    if let Some(tenant) = scope {
+        request.metadata_mut().insert(TENANT_SCOPE, tenant.parse()?);
+    }
+    let path = format!("/revoq.v1.{}", name.replace('.', "/")).parse()?;
+    let mut client = tonic::client::Grpc::new(channel);
+    client.ready().await?;
+    let first = async { client.server_streaming(request, path, Raw).await?.into_inner().message().await };
+    let (is_ok, received) = match timeout(TIMEOUT, first).await.with_context(|| name.to_owned())? {
+        Ok(message) => (true, message.unwrap_or_default().to_vec()),
+        Err(status) => (false, format!("{:?}: {}", status.code(), status.message()).into_bytes()),
+    };
+    Ok(Reply { is_ok, sent: message.to_vec(), received })
+}
+
+struct Raw;
+
+impl Codec for Raw {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Raw;
+    type Decoder = Raw;
+
+    fn encoder(&mut self) -> Raw {
+        Raw
+    }
+
+    fn decoder(&mut self) -> Raw {
+        Raw
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, item: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put(item);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
+
+/// An HTTP client with its credential.
+pub(super) struct Http {
+    address: SocketAddr,
+    headers: String,
+}
+
+impl Http {
+    pub(super) fn with_token(address: SocketAddr, token: &str) -> Http {
+        Http { address, headers: format!("Authorization: Bearer {token}\r\nContent-Type: application/json") }
+    }
+
+    /// Signs in to the console with a link from `Administrators.SignIn`.
+    pub(super) async fn signed_in(address: SocketAddr, link: &str) -> Result<Http> {
+        let headers = format!("Origin: http://{address}\r\nContent-Type: application/x-www-form-urlencoded");
+        let anonymous = Http { address, headers };
+        let (_, secret) = link.split_once('#').context("a link")?;
+        let reply = anonymous.send("POST", "/sign-in", &format!("link={secret}")).await?.to_string();
+        let cookie = reply.split_once("set-cookie: ").and_then(|(_, rest)| rest.split(';').next());
+        let cookie = cookie.with_context(|| reply.clone())?;
+        Ok(Http { address, headers: format!("{}\r\nCookie: {cookie}", anonymous.headers) })
+    }
+
+    /// The reply includes the status line and headers. Only the first event of an event stream is read.
+    pub(super) async fn send(&self, method: &str, target: &str, body: &str) -> Result<Reply> {
+        let Http { address, headers } = self;
+        // HTTP/1.0, so that the response is not chunked.
+        let sent = format!(
+            "{method} {target} HTTP/1.0\r\nHost: {address}\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(sent.as_bytes()).await?;
+        // A chart's stream has no event until its device publishes.
+        let end: &[u8] = if target.starts_with("/live/values/") { b"\r\n\r\n" } else { b"\n\n" };
+        let mut received = Vec::new();
+        while timeout(TIMEOUT, stream.read_buf(&mut received)).await.with_context(|| target.to_owned())?? > 0
+        {
+            if contains(&received, b"content-type: text/event-stream") && contains(&received, end) {
+                break;
+            }
+        }
+        let is_ok = matches!(received.get("HTTP/1.0 ".len()), Some(b'2' | b'3'));
+        Ok(Reply { is_ok, sent: sent.into_bytes(), received })
+    }
+}
+
+pub(super) fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+/// `METHOD path` for each `.route(…)` call in the source of an axum router, which cannot list its routes.
+pub(super) fn routes_in(source: &str) -> impl Iterator<Item = String> {
+    source.split(".route(").skip(1).flat_map(|call| {
+        let path = call.split('"').nth(1).unwrap_or_default();
+        let call = call.split("\n        .").next().unwrap_or_default();
+        let methods = ["get", "post", "put", "delete", "patch", "any"].into_iter();
+        let methods = methods.filter(move |method| call.contains(&format!("{method}(")));
+        methods.map(move |method| format!("{} {path}", method.to_uppercase()))
+    })
+}

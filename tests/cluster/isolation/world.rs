@@ -1,0 +1,334 @@
+//! A cluster with the tenants `acme` and `rival`. Both use the same names, client ids and serial numbers. Everything that only
+//! `rival` has is marked with the word "hidden".
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use prost::Message;
+use revoq_mqtt::{Connect, Version};
+use revoq_proto::v1::selector::Selector;
+use revoq_proto::{pem, scram, v1};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::{Client, Device, Lab, until};
+use tonic::transport::Channel;
+
+use super::transport::{Http, Reply, contains, grpc};
+
+pub(super) const ACME: &str = "acme";
+pub(super) const RIVAL: &str = "rival";
+/// The issuer of a certificate with serial number 7 in each tenant.
+pub(super) const ISSUER: &str = "CN=plant";
+pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A message of `v1` with the given fields, each converted with `into`.
+macro_rules! message {
+    ($Type:ident $(, $field:ident: $value:expr)* $(,)?) => {{
+        #[allow(unused_mut, reason = "a message may have no fields")]
+        let mut message = revoq_proto::v1::$Type::default();
+        $(message.$field = $crate::isolation::world::field($value);)*
+        message
+    }};
+}
+pub(super) use message;
+
+pub(super) fn field<T>(value: impl Into<T>) -> T {
+    value.into()
+}
+
+/// Things that must be unique in the whole cluster.
+pub(super) struct Material {
+    pub(super) authority_pem: String,
+    pub(super) leaf_pem: String,
+    pub(super) token_text: String,
+}
+
+impl Material {
+    fn new(issuer: &str, token_text: &str) -> Result<Material> {
+        let authority = ExternalAuthority::root(issuer)?;
+        let leaf_pem = pem::encode_certificates(&authority.leaf("meter", 7)?.chain);
+        Ok(Material { authority_pem: authority.pem(), leaf_pem, token_text: token_text.to_owned() })
+    }
+}
+
+pub(super) struct Tenant {
+    /// Connected as `online`, with a persistent session as `offline`.
+    pub(super) pump: Device,
+    /// From [`ISSUER`].
+    pub(super) registered: v1::Certificate,
+    pub(super) token_id: String,
+    /// The name of an API token that no other tenant has.
+    pub(super) api_token: String,
+    pub(super) material: Material,
+    pub(super) online: Client,
+    /// Suspended the device `…-valve`, and cut its session.
+    pub(super) cut_revision: u64,
+}
+
+/// What the requests of a table refer to.
+pub(super) struct Aim<'a> {
+    /// The tenant that requests name; empty to name none.
+    pub(super) tenant: &'a str,
+    /// The source of ids and fingerprints.
+    pub(super) of: &'a Tenant,
+    /// A name that nothing has yet.
+    pub(super) fresh: &'a str,
+    /// For requests that add something.
+    pub(super) spare: &'a Material,
+}
+
+pub(super) struct World {
+    pub(super) lab: Lab,
+    pub(super) acme: Tenant,
+    pub(super) rival: Tenant,
+    /// Not known to the cluster.
+    pub(super) spare: Material,
+}
+
+/// Calls an RPC as the cluster administrator.
+pub(super) async fn call<T: Message + Default>(lab: &Lab, name: &str, request: impl Message) -> Result<T> {
+    call_on(lab.channel(0)?, name, request).await
+}
+
+pub(super) async fn call_on<T: Message + Default>(
+    channel: Channel,
+    name: &str,
+    request: impl Message,
+) -> Result<T> {
+    let reply = grpc(channel, name, None, &request.encode_to_vec()).await?;
+    ensure!(reply.is_ok, "{name}: {reply}");
+    Ok(T::decode(reply.received.as_slice())?)
+}
+
+pub(super) fn selector(selector: Selector) -> v1::Selector {
+    v1::Selector { selector: Some(selector) }
+}
+
+pub(super) fn verifier() -> v1::Verifier {
+    v1::Verifier::from(&scram::verifier("a password", vec![7; 16], 4_096).expect("a valid password"))
+}
+
+pub(super) fn all_clients() -> v1::PolicyClients {
+    v1::PolicyClients { clients: Some(v1::policy_clients::Clients::All(v1::policy_clients::All {})) }
+}
+
+/// Changes a state as the cluster administrator and waits for the fence.
+pub(super) async fn change(lab: &Lab, transition: v1::Transition, of: Selector) -> Result<u64> {
+    let request = message!(TransitionRequest, transition: transition, selector: selector(of));
+    let done: v1::TransitionResponse = call(lab, "Credentials.Transition", request).await?;
+    lab.fence(0, done.revision).await?;
+    Ok(done.revision)
+}
+
+/// A channel of a new administrator that is bound to `tenant`.
+pub(super) async fn administrator(lab: &Lab, tenant: &str, name: &str) -> Result<Channel> {
+    let within = message!(RoleWithin, tenant: tenant, role: v1::Role::Administrator);
+    let request = message!(IssueAdministratorRequest, name: name, within: within);
+    let issued: v1::IssueAdministratorResponse = call(lab, "Administrators.Issue", request).await?;
+    let key = pem::encode(pem::PRIVATE_KEY, &issued.private_key);
+    lab.channel_as(0, &pem::encode_certificates(&issued.certificates), &key)
+}
+
+/// A client with a new API token, bound to `tenant` unless that is empty.
+pub(super) async fn api_client(lab: &Lab, tenant: &str, name: &str) -> Result<Http> {
+    let request = message!(CreateAccessRequest, name: name, tenant: tenant, role: v1::Role::Administrator);
+    let created: v1::CreateAccessResponse = call(lab, "Administrators.CreateAccess", request).await?;
+    Ok(Http::with_token(lab.rest(0)?, &created.token))
+}
+
+pub(super) async fn browser(lab: &Lab, administrator: Channel) -> Result<Http> {
+    let offer: v1::SignInResponse = call_on(administrator, "Administrators.SignIn", ()).await?;
+    Http::signed_in(lab.rest(0)?, &offer.link).await
+}
+
+impl World {
+    pub(super) async fn start() -> Result<World> {
+        let lab = Lab::start(1, 1).await?;
+        lab.set("sessions", "replicated").await?;
+        let acme = Box::pin(Tenant::create(&lab, ACME, "own")).await?;
+        let rival = Box::pin(Tenant::create(&lab, RIVAL, "hidden")).await?;
+        Ok(World { lab, acme, rival, spare: Material::new("spare", "spare-token-text-0123456789")? })
+    }
+
+    /// For requests about `acme` that do not name it.
+    pub(super) fn aim_at_acme(&self) -> Aim<'_> {
+        Aim { tenant: "", of: &self.acme, fresh: "new", spare: &self.spare }
+    }
+
+    /// A name or id of `rival` that the response contains and the request did not.
+    pub(super) fn leaked(&self, reply: &Reply) -> Option<String> {
+        let Tenant { pump, registered, token_id, .. } = &self.rival;
+        let texts = [RIVAL, "hidden", token_id, &pump.certificate.id, &registered.id].map(str::as_bytes);
+        let fingerprints = [&pump.certificate.fingerprint[..], &registered.fingerprint[..]];
+        let is_leaked = |secret: &&[u8]| contains(&reply.received, secret) && !contains(&reply.sent, secret);
+        texts.into_iter().chain(fingerprints).find(is_leaked).map(|secret| secret.escape_ascii().to_string())
+    }
+
+    /// The state of the other tenants and of the cluster itself.
+    pub(super) async fn state_outside_acme(&self) -> Result<String> {
+        let lab = &self.lab;
+        let tenants: v1::ListTenantsResponse = call(lab, "Tenants.List", ()).await?;
+        let settings: v1::ListSettingsResponse = call(lab, "Settings.List", ()).await?;
+        let mut people: v1::ListAdministratorsResponse = call(lab, "Administrators.List", ()).await?;
+        people.administrators.retain(|one| one.tenant != ACME);
+        let (rival, default) = (state_of(lab, RIVAL).await?, state_of(lab, "default").await?);
+        Ok(format!(
+            "{:?}\n{:?}\n{:?}\n{rival}{default}",
+            tenants.tenants, settings.settings, people.administrators
+        ))
+    }
+
+    /// Everything, including the length of the audit log.
+    pub(super) async fn whole_state(&self) -> Result<String> {
+        let audit: v1::ListAuditResponse = call(&self.lab, "Audit.List", ()).await?;
+        let (others, acme) = (self.state_outside_acme().await?, state_of(&self.lab, ACME).await?);
+        Ok(format!("{} audit entries\n{others}{acme}", audit.last))
+    }
+
+    /// Messages arrive in order, so none came earlier if this one is the first.
+    pub(super) async fn expect_no_message_for_rival(&mut self) -> Result<()> {
+        let last = message!(PublishRequest, tenant: RIVAL, topic: "commands", payload: "last");
+        call::<()>(&self.lab, "Topics.Publish", last).await?;
+        let first = self.rival.online.next_message().await?;
+        ensure!(first.payload == "last", "{first:?}");
+        Ok(())
+    }
+}
+
+async fn state_of(lab: &Lab, tenant: &str) -> Result<String> {
+    let mut state = String::new();
+    macro_rules! add {
+        ($name:literal, $request:expr, $Response:ident.$field:ident) => {
+            writeln!(state, "{:?}", call::<v1::$Response>(lab, $name, $request).await?.$field)?
+        };
+    }
+    add!(
+        "Authorities.List",
+        message!(ListAuthoritiesRequest, tenant: tenant),
+        ListAuthoritiesResponse.authorities
+    );
+    add!("Devices.List", message!(ListDevicesRequest, tenant: tenant), ListDevicesResponse.devices);
+    add!(
+        "Certificates.List",
+        message!(ListCertificatesRequest, tenant: tenant),
+        ListCertificatesResponse.certificates
+    );
+    add!("Passwords.List", message!(ListPasswordsRequest, tenant: tenant), ListPasswordsResponse.passwords);
+    add!("Tokens.List", message!(ListTokensRequest, tenant: tenant), ListTokensResponse.tokens);
+    add!("Policies.List", message!(ListPoliciesRequest, tenant: tenant), ListPoliciesResponse.policies);
+    add!("TopicMaps.List", message!(ListTopicMapsRequest, tenant: tenant), ListTopicMapsResponse.maps);
+    add!(
+        "Retained.List",
+        message!(ListRetainedRequest, tenant: tenant, filter: "#"),
+        ListRetainedResponse.messages
+    );
+    let offline = message!(ShowSessionsRequest, tenant: tenant, client_id: "offline");
+    add!("Sessions.Show", offline, ShowSessionsResponse.sessions);
+    let online = message!(ListSessionsRequest, selector: selector(Selector::Tenant(tenant.to_owned())));
+    add!("Sessions.List", online, ListSessionsResponse.sessions);
+    Ok(state)
+}
+
+impl Tenant {
+    async fn create(lab: &Lab, tenant: &str, mark: &str) -> Result<Tenant> {
+        call::<()>(lab, "Tenants.Create", message!(CreateTenantRequest, name: tenant)).await?;
+        let material = Material::new("plant", &format!("token-text-0123456789-{}", &tenant[..1]))?;
+        let (registered, token_id) = add_credentials(lab, tenant, mark, &material).await?;
+        add_policies(lab, tenant, mark).await?;
+        let api_token = format!("{}-ci", &tenant[..1]);
+        for name in ["ci", &api_token, &format!("{mark}-ci")] {
+            api_client(lab, tenant, name).await?;
+        }
+        let cut_revision = cut_and_refuse(lab, tenant, mark).await?;
+        let pump = lab.issue_in(tenant, "factory", "pump").await?;
+        leave_messages(lab, tenant, mark, &pump).await?;
+        let mut online = connect(lab, &pump, Connect::new(Version::V5, "online".parse()?)).await?;
+        online.subscribe("commands").await?;
+        wait_until_used(lab, &pump).await?;
+        Ok(Tenant { pump, registered, token_id, api_token, material, online, cut_revision })
+    }
+}
+
+async fn add_credentials(
+    lab: &Lab,
+    tenant: &str,
+    mark: &str,
+    Material { authority_pem, leaf_pem, token_text }: &Material,
+) -> Result<(v1::Certificate, String)> {
+    call::<()>(lab, "Authorities.Create", message!(CreateAuthorityRequest, tenant: tenant, name: "factory"))
+        .await?;
+    let trust =
+        message!(TrustAuthorityRequest, tenant: tenant, name: "plant", certificate: authority_pem.clone());
+    call::<()>(lab, "Authorities.Trust", trust).await?;
+    let labels =
+        vec![message!(Label, key: "site", value: "north"), message!(Label, key: "note", value: mark)];
+    call::<()>(
+        lab,
+        "Devices.Create",
+        message!(CreateDeviceRequest, tenant: tenant, name: "pump", labels: labels),
+    )
+    .await?;
+    let device = &format!("{mark}-meter");
+    let register =
+        message!(RegisterCertificateRequest, tenant: tenant, device: device, certificate: leaf_pem.clone());
+    let registered: v1::RegisterCertificateResponse = call(lab, "Certificates.Register", register).await?;
+    let password =
+        message!(SetPasswordRequest, tenant: tenant, username: "user", device: device, verifier: verifier());
+    call::<()>(lab, "Passwords.Set", password).await?;
+    let token = message!(CreateTokenRequest, tenant: tenant, device: device, text: token_text);
+    let token: v1::CreateTokenResponse = call(lab, "Tokens.Create", token).await?;
+    Ok((registered.certificate.context("a certificate")?, token.token.context("a token")?.id))
+}
+
+async fn add_policies(lab: &Lab, tenant: &str, mark: &str) -> Result<()> {
+    let text = format!("allow connect\nallow publish,subscribe #\ndeny publish {mark}/never");
+    let policy = message!(Policy, tenant: tenant, name: "open", text: text);
+    call::<()>(lab, "Policies.Apply", message!(ApplyPolicyRequest, policy: policy, clients: all_clients()))
+        .await?;
+    let map = message!(TopicMap, tenant: tenant, theirs: "me/#", ours: format!("{mark}/${{device}}/#"));
+    call(lab, "TopicMaps.Set", message!(SetTopicMapRequest, map: map)).await
+}
+
+/// Leaves a fence that cut one session, and a refused client.
+async fn cut_and_refuse(lab: &Lab, tenant: &str, mark: &str) -> Result<u64> {
+    let valve = lab.issue_in(tenant, "factory", &format!("{mark}-valve")).await?;
+    lab.fence(0, valve.certificate.revision).await?;
+    let _connected = lab.connect(0, &valve, mark).await?;
+    wait_until_used(lab, &valve).await?;
+    let revision = change(lab, v1::Transition::Suspend, valve.selector()).await?;
+    ensure!(lab.try_connect(0, &valve, mark).await?.is_err(), "a suspended device connects");
+    Ok(revision)
+}
+
+/// Leaves a retained message, which is also queued for an offline client.
+async fn leave_messages(lab: &Lab, tenant: &str, mark: &str, pump: &Device) -> Result<()> {
+    let mut persistent = Connect::new(Version::V5, "offline".parse()?);
+    (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(3_600));
+    let mut client = connect(lab, pump, persistent).await?;
+    client.subscribe("state/#").await?;
+    drop(client);
+    until("the client is offline", PATIENCE, || async {
+        let request = message!(ShowSessionsRequest, tenant: tenant, client_id: "offline");
+        let shown: v1::ShowSessionsResponse = call(lab, "Sessions.Show", request).await?;
+        Ok(shown.sessions.iter().any(|session| session.away_ms > 0).then_some(()))
+    })
+    .await?;
+    let (topic, payload) = (format!("state/{mark}"), mark.to_owned());
+    let retained =
+        message!(PublishRequest, tenant: tenant, topic: topic, payload: payload, qos: 1_u32, retain: true);
+    call(lab, "Topics.Publish", retained).await
+}
+
+async fn connect(lab: &Lab, device: &Device, connect: Connect) -> Result<Client> {
+    let attempt = Client::connect_with(lab.broker(0), lab.tls(Some(&device.leaf))?, connect).await?;
+    attempt.map_err(|refused| anyhow!("{refused:?}"))
+}
+
+/// Broker nodes report first use in the background, which would otherwise change the state during a test.
+async fn wait_until_used(lab: &Lab, device: &Device) -> Result<()> {
+    until("the first use is recorded", PATIENCE, || async {
+        let shown: v1::Certificate = call(lab, "Certificates.Show", selector(device.selector())).await?;
+        Ok((shown.first_used_ms > 0).then_some(()))
+    })
+    .await
+}
