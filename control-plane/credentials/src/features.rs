@@ -47,11 +47,14 @@ pub enum Feature {
     DurableRevocation,
     /// The setting `message_access` can be `withhold`.
     WithheldPayloads,
+    /// Session queries can name a client id within one tenant, and administrator names are unique per tenant.
+    TenantScope,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 14] = [
+    pub const ALL: [Feature; 15] = [
+    pub const ALL: [Feature; 15] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -66,6 +69,7 @@ impl Feature {
         Feature::Access,
         Feature::DurableRevocation,
         Feature::WithheldPayloads,
+        Feature::TenantScope,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -85,6 +89,7 @@ impl Feature {
             Feature::Access => "access",
             Feature::DurableRevocation => "durable-revocation",
             Feature::WithheldPayloads => "withheld-payloads",
+            Feature::TenantScope => "tenant-scope",
         }
     }
 }
@@ -130,6 +135,9 @@ impl Operation {
             }
             Operation::AddAdministrator { administrator } => {
                 administrator.tenant.as_ref().map(|_| Feature::TenantAdministrators)
+            }
+            Operation::AddAdministratorWithin { .. } | Operation::RemoveAdministratorWithin { .. } => {
+                Some(Feature::TenantScope)
             }
             Operation::SetSetting { key, .. } => settings::feature(key),
             Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),

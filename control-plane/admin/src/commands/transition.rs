@@ -66,6 +66,9 @@ pub async fn run(
     how: &TransitionArgs,
 ) -> Result<(), Error> {
     let (api, target) = (app.api()?, target.into());
+    if target.selector.tenant().is_none() {
+        api.expect_scope().await?;
+    }
     // Whoever gives this reason probably expects to undo it.
     let is_hold = transition == Transition::Revoke(RevocationReason::CertificateHold);
     let asks = is_final(transition) && (is_hold || !names_one(&target.selector)) && !how.dry_run && !how.yes;

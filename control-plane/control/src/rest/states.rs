@@ -10,9 +10,9 @@ use revoq_view::{Target, TransitionResult};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::answer::{Body, OfTenant, Path, Query};
+use super::answer::{Body, Path};
 use super::guard::DryRun;
-use super::program::Program;
+use super::program::{OfTenant, Program};
 use super::{Answer, Rest};
 use crate::access::Caller;
 use crate::api::ask;
@@ -82,7 +82,7 @@ pub(super) async fn put_device_state(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(name): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
 ) -> Answer<TransitionResult> {
@@ -108,7 +108,7 @@ pub(super) async fn put_password_state(
     State(rest): State<Rest>,
     Program(caller): Program,
     Path(username): Path<String>,
-    Query(OfTenant { tenant }): Query<OfTenant>,
+    OfTenant { tenant }: OfTenant,
     DryRun { dry_run }: DryRun,
     Body(wanted): Body<PutState>,
 ) -> Answer<TransitionResult> {

@@ -47,9 +47,9 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), 
         }
     };
     let api = app.api()?;
-    ask_before_closing(app, &api, name, clients.as_ref()).await?;
+    ask_before_closing(app, &api, clients.as_ref()).await?;
     let whom = clients.clone().map(|clients| format!(", for {}", Clients::from(clients))).unwrap_or_default();
-    let change = apply(&api, name, &source, clients, None).await?;
+    let change = apply(&api, name.wire(&app.tenant().await?), &source, clients, None).await?;
     let text = format!("policy {} is applied{whom}; revision {}\n", name.name, change.revision);
     changed::show(app, &api, change, wait, text).await
 }
@@ -63,12 +63,12 @@ fn read(name: PolicyName, file: &Path) -> Result<String, Error> {
 
 async fn apply(
     api: &Api,
-    name: &NameArgs,
+    name: v1::PolicyName,
     source: &str,
     clients: Option<v1::PolicyClients>,
     beside: Option<Beside>,
 ) -> Result<Change, Error> {
-    let v1::PolicyName { tenant, name } = name.wire();
+    let v1::PolicyName { tenant, name } = name;
     let policy = Some(v1::Policy { tenant, name, text: source.to_owned() });
     let request = v1::ApplyPolicyRequest { policy, clients, beside };
     let call = |channel, request| async move { PoliciesClient::new(channel).apply(request).await };
@@ -82,12 +82,12 @@ async fn own_topics(
     clients: v1::PolicyClients,
 ) -> Result<(), Error> {
     let api = app.api()?;
-    ask_before_closing(app, &api, &arguments.name, Some(&clients)).await?;
-    make_services(app, &api, arguments).await?;
+    ask_before_closing(app, &api, Some(&clients)).await?;
+    let tenant = &app.tenant().await?;
+    make_services(app, &api, tenant).await?;
     let service = Attachment::Label(SERVICE.parse().expect("a label"), None);
     let services = Beside { policy: SERVICES.to_owned(), clients: Some((&service).into()) };
-    let change = apply(&api, &arguments.name, OWN_TOPICS_TEXT, Some(clients.clone()), Some(services)).await?;
-    let tenant = &arguments.name.tenant.tenant;
+    let change = apply(&api, arguments.name.wire(tenant), OWN_TOPICS_TEXT, Some(clients.clone()), Some(services)).await?;
     let option = if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") };
     let text = format!(
         "policy {OWN_TOPICS} is for {} now; revision {}\n\
@@ -101,11 +101,11 @@ async fn own_topics(
 }
 
 /// A policy of that name that is there already keeps its statements: somebody may have written others.
-async fn make_services(app: &mut App<'_>, api: &Api, arguments: &ApplyArgs) -> Result<(), Error> {
-    let name = NameArgs { name: SERVICES.parse().expect("a name"), tenant: arguments.name.tenant.clone() };
-    match show(api, name.wire()).await {
+async fn make_services(app: &mut App<'_>, api: &Api, tenant: &TenantName) -> Result<(), Error> {
+    let name = NameArgs { name: SERVICES.parse().expect("a name") };
+    match show(api, name.wire(tenant)).await {
         Err(Error::Status(status)) if status.code() == Code::NotFound => {
-            apply(api, &name, SERVICES_TEXT, None, None).await?;
+            apply(api, name.wire(tenant), SERVICES_TEXT, None, None).await?;
         }
         there => {
             if there?.text != SERVICES_TEXT {
