@@ -49,3 +49,4 @@ mod transitions;
 mod transports;
 mod twins;
 mod watch;
+mod wills;

@@ -42,11 +42,15 @@ pub enum Feature {
     /// Administrators may show a token instead of a certificate, and let browsers in. What came of fences is kept. Requests may
     /// come again, and may depend on what a setting was.
     Access,
+    /// The message log publishes a will only after it was authorized.
+    WillAuthorization,
+    /// The message log finds an offline member of a shared subscription among any number of former members.
+    MemberSearch,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 12] = [
+    pub const ALL: [Feature; 14] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -59,6 +63,8 @@ impl Feature {
         Feature::Drain,
         Feature::Restore,
         Feature::Access,
+        Feature::WillAuthorization,
+        Feature::MemberSearch,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -76,6 +82,8 @@ impl Feature {
             Feature::Drain => "drain",
             Feature::Restore => "restore",
             Feature::Access => "access",
+            Feature::WillAuthorization => "will-authorization",
+            Feature::MemberSearch => "member-search",
         }
     }
 }
@@ -138,6 +146,7 @@ impl Operation {
                 Some(Feature::Restore)
             }
             Operation::SignIn { .. } | Operation::KeepFences { .. } => Some(Feature::Access),
+            Operation::UseFeature { name } => Feature::ALL.into_iter().find(|feature| feature.name() == name),
             _ => None,
         }
     }
