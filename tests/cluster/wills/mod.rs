@@ -143,7 +143,7 @@ impl Timer {
 
 /// Repeats a scenario with longer timers until the machine is fast enough for them. It returns whether that was so.
 async fn with_timers(scenario: impl AsyncFn(u32) -> Result<bool>) -> Result<()> {
-    for seconds in [3, 12, 48] {
+    for seconds in [3, 8, 18] {
         if scenario(seconds).await? {
             return Ok(());
         }

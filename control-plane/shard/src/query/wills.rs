@@ -1,5 +1,7 @@
 //! Wills that await authorization.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use revoq_message::{Epoch, Message};
 use revoq_rows::{ReadError, Reader, decode_row};
@@ -17,7 +19,7 @@ pub struct PendingWill {
     /// `None` if its connection was taken over before [`Rule::AuthorizeWills`](crate::Rule::AuthorizeWills) was enabled.
     pub author: Option<Author>,
     /// The will message.
-    pub message: Message,
+    pub message: Arc<Message>,
 }
 
 /// The first [`WILLS_MAX`] pending wills after a position, in order. Wills that fire later have higher positions.
@@ -31,7 +33,7 @@ pub fn pending_wills(reader: &dyn Reader, after: Position) -> Result<Vec<Pending
         let PendingWillRow { tenant, author, message } = decode_row(&key, &row)?;
         let message = Message::decode(&mut Bytes::from(message), Epoch(0));
         let message = message.map_err(|error| ReadError(format!("a pending will: {error}")))?;
-        Ok(PendingWill { position: keys::last_number(&key)?, tenant, author, message })
+        Ok(PendingWill { position: keys::last_number(&key)?, tenant, author, message: Arc::new(message) })
     };
     rows.into_iter().map(pending).collect()
 }
