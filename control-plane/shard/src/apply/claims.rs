@@ -221,7 +221,7 @@ pub(super) fn detach(transaction: &mut Transaction<'_>, detach: &Detach<'_>) -> 
             (None, _) | (_, WillStanding::Void) => {}
             (Some(will), WillStanding::Authorized) => wills::publish(transaction, tenant, &will.message)?,
             (Some(will), WillStanding::Open) => {
-                wills::fire_as(transaction, tenant, will.author, &will.message)?
+                wills::fire_as(transaction, tenant, will.author, &will.message)?;
             }
         }
         return Ok(Outcome::TakenOver);

@@ -91,7 +91,7 @@ fn what_a_member_leaves_goes_to_others_unless_its_client_may_have_it() {
     assert_eq!(rig.read(&one), first, "it was sent with QoS 2");
     assert_eq!(rig.read(&two), format!("{of_two} {rest}"));
     // The session ends: nobody else may have that one.
-    rig.ask(A, Command::Claim(revoq_shard::Claim { clean_start: true, ..claim("1") }));
+    rig.ask(A, Command::Claim(Claim { clean_start: true, ..claim("1") }));
     rig.tick(1);
     assert_eq!(members(&rig), Some((1, 1)));
     assert_eq!(rig.read(&two), format!("{of_two} {rest}"));
