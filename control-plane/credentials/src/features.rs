@@ -49,12 +49,15 @@ pub enum Feature {
     WithheldPayloads,
     /// Session queries can name a client id within one tenant, and administrator names are unique per tenant.
     TenantScope,
+    /// The message log publishes a will only after it was authorized.
+    WillAuthorization,
+    /// The message log finds an offline member of a shared subscription among any number of former members.
+    MemberSearch,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 15] = [
-    pub const ALL: [Feature; 15] = [
+    pub const ALL: [Feature; 17] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -70,6 +73,8 @@ impl Feature {
         Feature::DurableRevocation,
         Feature::WithheldPayloads,
         Feature::TenantScope,
+        Feature::WillAuthorization,
+        Feature::MemberSearch,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -90,6 +95,8 @@ impl Feature {
             Feature::DurableRevocation => "durable-revocation",
             Feature::WithheldPayloads => "withheld-payloads",
             Feature::TenantScope => "tenant-scope",
+            Feature::WillAuthorization => "will-authorization",
+            Feature::MemberSearch => "member-search",
         }
     }
 }
@@ -160,6 +167,7 @@ impl Operation {
             | Operation::FinishLinking { .. }
             | Operation::RevokeSerial { .. }
             | Operation::RestoreCertificate { .. } => Some(Feature::DurableRevocation),
+            Operation::UseFeature { name } => Feature::ALL.into_iter().find(|feature| feature.name() == name),
             _ => None,
         }
     }

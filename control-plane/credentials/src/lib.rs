@@ -52,6 +52,7 @@ pub mod state;
 mod token;
 mod transaction;
 pub mod view;
+pub mod will;
 pub mod x509;
 
 pub use admission::{Cause, Verdict};
