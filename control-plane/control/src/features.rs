@@ -80,6 +80,16 @@ impl Plane {
         self.features.needed().iter().any(|name| name == feature.name())
     }
 
+    /// Whether a connected broker node supports a feature.
+    pub(crate) async fn is_known_by_a_broker(&self, feature: Feature) -> bool {
+        let replicas = self.group.status().members;
+        let mut nodes = self.known_features().await.0.into_iter();
+        nodes.any(|(node, known)| {
+            replicas.iter().all(|replica| replica.node != node)
+                && known.iter().any(|name| name == feature.name())
+        })
+    }
+
     /// Refuses what needs a feature that is not in use yet, while a node that matters does not know it.
     pub(crate) async fn expect_known(&self, feature: Feature) -> Result<(), Error> {
         if self.is_in_use(feature) {

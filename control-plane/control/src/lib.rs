@@ -49,6 +49,7 @@ mod stored;
 mod tickets;
 mod tls;
 mod topics;
+mod upkeep;
 mod watch;
 mod web;
 

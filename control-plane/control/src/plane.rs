@@ -172,6 +172,7 @@ impl Plane {
         let group = self.group.clone();
         self.tasks.spawn(membership::keep(Arc::clone(self), group, marks.watch_nodes(), self.stop.clone()));
         self.tasks.spawn(messages::keep(Arc::clone(self), marks.watch_nodes(), self.stop.clone()));
+        self.tasks.spawn(crate::upkeep::run(Arc::clone(self), self.stop.clone()));
         self.tasks.spawn(mesh::keep(Arc::clone(self), self.stop.clone()));
         self.tasks.spawn(kept_fences::keep(Arc::clone(self), self.stop.clone()));
         let (plane, nodes) = (Arc::clone(self), marks.watch_nodes());

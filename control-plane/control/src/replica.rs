@@ -217,6 +217,7 @@ impl Replica {
         self.lead().await?;
         let local = Caller::Local.to_string();
         self.plane.propose(&local, initialize).await??;
+        self.plane.migrate().await?;
         let settings = config.settings.iter().cloned();
         let settings = settings.map(|(key, value)| Operation::set_setting(key, Some(value), None));
         let replicas = config.replicas.iter().map(|roster| Operation::Resize { replicas: roster.seats() });

@@ -35,6 +35,8 @@ pub(crate) enum SessionFilter {
     All,
     Tenant(TenantName),
     Authority(TenantName, AuthorityName),
+    /// Needs [`Feature::DurableRevocation`](revoq_credentials::Feature::DurableRevocation).
+    Serial(revoq_credentials::RevokedSerial),
     /// Of clients that showed one of these credentials.
     Credentials(Vec<Fingerprint>),
     ClientId(String),
@@ -268,6 +270,7 @@ impl From<SessionFilter> for v1::SessionFilter {
             SessionFilter::Authority(tenant, name) => {
                 Filter::Authority(v1::AuthorityName { tenant: tenant.to_string(), name: name.to_string() })
             }
+            SessionFilter::Serial(serial) => Filter::Serial((&serial).into()),
             SessionFilter::Credentials(list) => {
                 let fingerprints = list.iter().map(|fingerprint| fingerprint.0.to_vec().into()).collect();
                 Filter::Fingerprints(Fingerprints { fingerprints })

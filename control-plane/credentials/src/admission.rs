@@ -75,7 +75,9 @@ impl fmt::Display for Cause {
 impl From<&PathDenial> for Cause {
     fn from(denial: &PathDenial) -> Cause {
         match denial {
-            PathDenial::Authority { state: State::Deleted, .. } | PathDenial::Undecided => Cause::AuthorityUnknown,
+            PathDenial::Authority { state: State::Deleted, .. } | PathDenial::Undecided => {
+                Cause::AuthorityUnknown
+            }
             PathDenial::Authority { .. } | PathDenial::IssuerSerial(_) => Cause::Authority(denial.state()),
             PathDenial::Serial(_) => Cause::Certificate(denial.state()),
         }
@@ -133,13 +135,18 @@ impl View {
     pub fn certificate_end(&self, principal: &Principal) -> Option<Millis> {
         let Credential::Certificate { authority, not_after, .. } = &principal.credential else { return None };
         let issuer = authority.as_ref().and_then(|name| self.hierarchy(&principal.tenant)?.authority(name));
-        Some(issuer.filter(|issuer| issuer.signs).map_or(*not_after, |issuer| issuer.not_after.min(*not_after)))
+        Some(
+            issuer
+                .filter(|issuer| issuer.signs)
+                .map_or(*not_after, |issuer| issuer.not_after.min(*not_after)),
+        )
     }
 
     /// The worst denial on the authority path of the principal's certificate.
     pub fn path_denial(&self, principal: &Principal) -> Option<PathDenial> {
         let Credential::Certificate { authority, chain, .. } = &principal.credential else { return None };
-        let denial = |hierarchy: &Hierarchy| hierarchy.denial(&principal.tenant, authority.as_ref(), chain.as_deref());
+        let denial =
+            |hierarchy: &Hierarchy| hierarchy.denial(&principal.tenant, authority.as_ref(), chain.as_deref());
         self.hierarchy(&principal.tenant).map_or_else(|| denial(&Hierarchy::default()), denial)
     }
 
@@ -160,7 +167,8 @@ impl View {
     /// Whether revoking this serial number denies the principal.
     pub fn is_below_serial(&self, principal: &Principal, serial: &RevokedSerial) -> bool {
         principal.tenant == serial.tenant
-            && self.on_path(principal, |hierarchy, issuer, chain| hierarchy.has_on_path(issuer, chain, serial))
+            && self
+                .on_path(principal, |hierarchy, issuer, chain| hierarchy.has_on_path(issuer, chain, serial))
                 == Some(true)
     }
 
@@ -174,16 +182,24 @@ impl View {
         Some(read(hierarchy, authority.as_ref(), chain.as_deref().unwrap_or(&Chain::default())))
     }
 
+    /// Whether the principal's certificate is revoked because another one replaced it.
+    pub fn is_superseded(&self, principal: &Principal) -> bool {
+        let denial = self.certificate_denial(principal);
+        denial.is_some_and(|denial| {
+            denial.state == State::Revoked && !denial.state.ends_sessions(denial.reason)
+        })
+    }
+
     /// Whether the principal's persistent session ends, because a credential, its path or its tenant is denied for good.
     ///
     /// A suspension keeps the session. So does a certificate that is revoked as superseded, even if its authority is
     /// revoked afterwards: the device resumes the session with its new certificate.
     pub fn ends_session(&self, principal: &Principal) -> bool {
         let mut denials = principal.fingerprints().filter_map(|fingerprint| self.denied(&fingerprint));
-        let is_superseded = self.certificate_denial(principal).is_some_and(|denial| denial.state == State::Revoked);
         denials.any(|denial| denial.state.ends_sessions(denial.reason))
             || self.tenant(&principal.tenant).is_none_or(|state| state.ends_sessions(None))
-            || (!is_superseded && self.path_denial(principal).is_some_and(|denial| denial.ends_sessions()))
+            || (!self.is_superseded(principal)
+                && self.path_denial(principal).is_some_and(|denial| denial.ends_sessions()))
     }
 }
 

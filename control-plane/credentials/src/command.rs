@@ -600,7 +600,8 @@ impl Operation {
             },
             Operation::Transition { transition: Transition::Suspend, .. } => "suspend",
             Operation::Transition { transition: Transition::Reactivate, .. } => "reactivate",
-            Operation::Transition { transition: Transition::Revoke(_), .. } | Operation::RevokeSerial { .. } => "revoke",
+            Operation::Transition { transition: Transition::Revoke(_), .. }
+            | Operation::RevokeSerial { .. } => "revoke",
             Operation::Transition { transition: Transition::Delete, .. } => "delete",
             Operation::SetSetting { .. } | Operation::WithholdPayloads { .. } => "setting.set",
             Operation::RecordUsage { .. } => "activate",
@@ -691,7 +692,9 @@ impl Operation {
             Operation::Resize { .. } => "replicas".to_owned(),
             Operation::SetDrain { node, .. } => format!("node {node}"),
             Operation::Rebalance { .. } => "broker nodes".to_owned(),
-            Operation::Restore { .. } | Operation::NoteReplay { .. } | Operation::Repair {} => "cluster".to_owned(),
+            Operation::Restore { .. } | Operation::NoteReplay { .. } | Operation::Repair {} => {
+                "cluster".to_owned()
+            }
             Operation::SignIn { .. } => "console".to_owned(),
             Operation::KeepFences { .. } => "fences".to_owned(),
             Operation::UseFeature { name } => format!("feature {name}"),

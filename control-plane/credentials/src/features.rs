@@ -177,8 +177,8 @@ impl Operation {
         match self {
             Operation::CreateAuthority { authority } => authority.first_use.is_some(),
             Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
- certificate.taken.is_some()
-}
+                certificate.taken.is_some()
+            }
             Operation::SetFirstUse { .. } => true,
             _ => false,
         }
@@ -190,8 +190,8 @@ impl Operation {
             Operation::CreateDevice { name, .. }
             | Operation::Transition { selector: Selector::Device { name, .. }, .. } => Some(name),
             Operation::AddCertificate { certificate } | Operation::RestoreCertificate { certificate, .. } => {
- Some(&certificate.device)
-}
+                Some(&certificate.device)
+            }
             Operation::Recall { certificate } => Some(&certificate.device),
             Operation::SetPassword { password } => Some(&password.device),
             Operation::AddToken { token } => Some(&token.device),

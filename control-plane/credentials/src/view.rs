@@ -46,7 +46,9 @@ impl Affected {
             Affected::All | Affected::Settings => true,
             Affected::Credential(fingerprint) => principal.fingerprints().any(|own| own == *fingerprint),
             Affected::Tenant(tenant) => principal.tenant == *tenant,
-            Affected::Certificates(tenant) => principal.tenant == *tenant && principal.certificate().is_some(),
+            Affected::Certificates(tenant) => {
+                principal.tenant == *tenant && principal.certificate().is_some()
+            }
             Affected::Node(_) => false,
         }
     }
@@ -132,9 +134,8 @@ impl View {
                 self.tenants.insert(name.clone(), *state);
                 Some(Affected::Tenant(name.clone()))
             }
-            Change::Authority(authority) => {
-                self.change_hierarchy(&authority.tenant, |hierarchy| hierarchy.set_authority(authority.clone()))
-            }
+            Change::Authority(authority) => self
+                .change_hierarchy(&authority.tenant, |hierarchy| hierarchy.set_authority(authority.clone())),
             Change::SerialRevoked(revoked) => {
                 self.change_hierarchy(&revoked.tenant, |hierarchy| hierarchy.revoke_serial(revoked.clone()))
             }
@@ -192,7 +193,11 @@ impl View {
     }
 
     /// A snapshot also has the rows of deleted tenants; they are ignored.
-    fn change_hierarchy(&mut self, tenant: &TenantName, change: impl FnOnce(&mut Hierarchy)) -> Option<Affected> {
+    fn change_hierarchy(
+        &mut self,
+        tenant: &TenantName,
+        change: impl FnOnce(&mut Hierarchy),
+    ) -> Option<Affected> {
         self.tenants.get(tenant)?;
         change(Arc::make_mut(self.hierarchies.entry(tenant.clone()).or_default()));
         Some(Affected::Certificates(tenant.clone()))

@@ -207,6 +207,9 @@ pub struct AuthorityCreated {
     /// Of a trusted one: registered certificates that it signed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub linked: Option<u64>,
+    /// For the operator.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl AuthorityCreated {
@@ -215,7 +218,12 @@ impl AuthorityCreated {
     pub fn new(wire: v1::CreateAuthorityResponse) -> Option<AuthorityCreated> {
         let authority = wire.authority?;
         let linked = (!authority.signs).then_some(wire.linked);
-        Some(AuthorityCreated { revision: wire.revision, authority: authority.into(), linked })
+        Some(AuthorityCreated {
+            revision: wire.revision,
+            authority: authority.into(),
+            linked,
+            warnings: wire.warnings,
+        })
     }
 }
 

@@ -74,7 +74,8 @@ impl From<Wire> for EventChange {
             Wire::Tenant(tenant) => change("tenant", tenant.name, state(tenant.state)),
             Wire::Authority(of) => change("authority", format!("{}/{}", of.tenant, of.name), state(of.state)),
             Wire::SerialRevoked(of) => {
-                let subject = RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
+                let subject =
+                    RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
                 change("serial_revoked", subject, state(v1::State::Revoked.into()))
             }
             Wire::HorizonMs(time) => change("horizon", nothing(), Timestamp::from(time).to_string()),
@@ -170,7 +171,9 @@ impl TryFrom<AuditEntry> for revoq_credentials::AuditEntry {
                 .map(|hash| hash.0)
                 .map_err(|_| ConvertError::new(field, text, "expected 64 hexadecimal digits"))
         };
-        let record = |text: &String| STANDARD.decode(text).map_err(|_| ConvertError::new("record", text, "expected base64"));
+        let record = |text: &String| {
+            STANDARD.decode(text).map_err(|_| ConvertError::new("record", text, "expected base64"))
+        };
         Ok(revoq_credentials::AuditEntry {
             record: view.record.as_ref().map(record).transpose()?,
             number: view.number,

@@ -95,8 +95,14 @@ pub(crate) fn authority(tenant: &str, of: &str, now: Millis) -> Authority {
 pub(crate) fn evidence(new: &NewCertificate) -> Evidence {
     let (fingerprint, not_after) = (new.fingerprint, new.not_after);
     let Some(authority) = &new.authority else { return Evidence::Leaf { fingerprint, not_after } };
-    let credential =
-        Credential::Certificate { fingerprint, twin: None, authority: Some(authority.clone()), chain: None, not_before: Millis(0), not_after };
+    let credential = Credential::Certificate {
+        fingerprint,
+        twin: None,
+        authority: Some(authority.clone()),
+        chain: None,
+        not_before: Millis(0),
+        not_after,
+    };
     Evidence::Vouched(Principal {
         tenant: new.tenant.clone(),
         device: Some(new.device.clone()),

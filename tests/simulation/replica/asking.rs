@@ -228,7 +228,14 @@ impl Replica {
                 return Found::Denied(standing);
             }
             let (authority, not_after) = (certificate.authority, certificate.not_after);
-            let credential = Credential::Certificate { fingerprint, twin: None, authority, chain: None, not_before: Millis(0), not_after };
+            let credential = Credential::Certificate {
+                fingerprint,
+                twin: None,
+                authority,
+                chain: None,
+                not_before: Millis(0),
+                not_after,
+            };
             Found::Registered(Principal {
                 tenant: certificate.tenant,
                 device: Some(certificate.device),

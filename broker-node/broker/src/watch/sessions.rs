@@ -160,7 +160,9 @@ fn matches(view: &View, filter: &Filter, principal: &Principal, client_id: &Clie
         Filter::Authority(authority) => {
             principal.tenant.as_ref() == authority.tenant && view.is_below(principal, &authority.name)
         }
-        Filter::Serial(serial) => RevokedSerial::try_from(serial).is_ok_and(|serial| view.is_below_serial(principal, &serial)),
+        Filter::Serial(serial) => {
+            RevokedSerial::try_from(serial).is_ok_and(|serial| view.is_below_serial(principal, &serial))
+        }
         Filter::ClientId(wanted) => client_id.as_bytes() == wanted.as_bytes(),
         Filter::TenantClient(wanted) => {
             principal.tenant.as_ref() == wanted.tenant && client_id.as_bytes() == wanted.client_id.as_bytes()

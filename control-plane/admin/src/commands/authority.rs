@@ -180,6 +180,7 @@ async fn trust(app: &mut App<'_>, arguments: TrustArgs) -> Result<(), Error> {
     let call = |channel, request| async move { AuthoritiesClient::new(channel).trust(request).await };
     let answer = app.api()?.change(request, call).await?;
     let created = AuthorityCreated::new(answer).ok_or(Error::Answer("the authority"))?;
+    app.warn(&created.warnings);
     app.screen.either(&created, || {
         let linked = plural(created.linked.unwrap_or_default(), "registered certificate");
         format!(

@@ -90,5 +90,6 @@ fn added(added: &AddedAuthority) -> v1::CreateAuthorityResponse {
         authority: Some(v1::Authority::from(&added.authority)),
         revision: added.revision.0,
         linked: added.linked,
+        warnings: added.warnings.clone(),
     }
 }

@@ -40,6 +40,16 @@ impl Api {
         if let Some(certificate) = &certificate {
             response.effective = v1::State::from(query::standing(&reader, certificate)?.worst()).into();
             response.awaits_approval = query::awaits_approval(&reader, certificate)?;
+            let registration = query::registration(&reader, &certificate.id)?.unwrap_or_default();
+            response.path = Some(v1::look_up_response::Path {
+                intermediates: registration
+                    .companions
+                    .into_iter()
+                    .map(|companion| companion.der.into())
+                    .collect(),
+                authorities: registration.authorities.iter().map(ToString::to_string).collect(),
+                registered_revision: registration.registered_at.unwrap_or_default().0,
+            });
         }
         Ok(response)
     }

@@ -17,6 +17,7 @@ use super::why::why;
 use super::{Console, Problem, change, link, live, parts};
 use crate::access::{Caller, has_role};
 use crate::api::ask;
+use crate::error::Error;
 
 const SESSIONS: u32 = 20;
 /// Per broker node, for all devices of the tenant.
@@ -72,7 +73,9 @@ async fn device(
     let refused: Vec<_> = refused.take(REFUSALS_SHOWN).map(Refusal::from).collect();
     let now = console.api.operations.now();
     let asked = || (false, "Asking the broker nodes whether it is connected …".to_owned());
-    let why = |sessions| why(&device, sessions, refused.first(), now);
+    let (of, named) = (tenant.parse().map_err(Error::from)?, name.parse().map_err(Error::from)?);
+    let verdicts = console.api.operations.device_verdicts(caller, of, named).await?;
+    let why = |sessions| why((&device.device.state, &verdicts), sessions, refused.first(), now);
     let (is_connected, sentence) = sessions.as_ref().map_or_else(asked, why);
     Ok(html! {
         p .why .on[is_connected] role="status" { (sentence) }

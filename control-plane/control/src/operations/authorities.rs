@@ -2,12 +2,13 @@
 
 use revoq_credentials::{
     Authority, AuthorityName, Fingerprint, FirstUse, Millis, Operation, Refusal, Revision, Role, Status,
-    TenantName, query,
+    TenantName, plan, query, x509,
 };
 use revoq_proto::pem;
 
-use super::{Listed, Operations, TTL_MAX_MS, YEAR_MS, common_name, found_tenant, ttl};
+use super::{Listed, Operations, TTL_MAX_MS, YEAR_MS, common_name, found_tenant, overlaps, ttl, warnings};
 use crate::access::{Action, Caller, Permit, Reach, has_role};
+use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::signer::device::{self, DeviceRequest};
 use crate::signer::{AuthorityProfile, SUBJECT_CHARACTERS_MAX, Signer, not_before, seconds};
@@ -15,6 +16,8 @@ use crate::signer::{AuthorityProfile, SUBJECT_CHARACTERS_MAX, Signer, not_before
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
 /// What the authority is called that is made where a tenant has none.
 const FIRST_AUTHORITY: &str = "devices";
+const INDEXING: &str = "more certificates are being indexed in the background, so the count may be too low; suspending or revoking \
+                        the authority already reaches all of them";
 
 /// An authority that is to be made here.
 pub(crate) struct NewAuthority {
@@ -32,6 +35,7 @@ pub(crate) struct AddedAuthority {
     pub(crate) revision: Revision,
     /// Of a trusted one: registered certificates that it signed, and that fall with it from now on.
     pub(crate) linked: u64,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Operations {
@@ -105,17 +109,45 @@ impl Operations {
             let remedy = format!("it expired at {}; trust a valid authority", parsed.not_after);
             return Err(Error::invalid("certificate", parsed.subject_text, remedy));
         }
-        self.linkable(permit, &authority).await?;
+        if x509::Outline::of(&authority.der)
+            .is_some_and(|ca| !ca.may_sign_certificates && !ca.is_self_issued())
+        {
+            let remedy =
+                "its key usage lacks keyCertSign, so it may not sign certificates; have it issued again";
+            return Err(Error::invalid("certificate", parsed.subject_text, remedy));
+        }
+        self.check_overlap(permit, &authority).await?;
+        self.needed_links(permit, &authority, false).await?;
         let added = self.add_authority(permit, authority).await?;
         let linked = self.link(permit, &added.authority).await?;
-        let revision = added.revision.max(Revision(linked.revision));
-        Ok(AddedAuthority { linked: linked.certificates, revision, ..added })
+        let mut warnings: Vec<String> =
+            warnings::of_key_usage(&(&added.authority).into()).into_iter().collect();
+        if !linked.is_complete {
+            warnings.push(INDEXING.to_owned());
+        }
+        // The leader may have linked some of them.
+        let Authority { tenant, name, .. } = &added.authority;
+        let count = query::authority_count(&self.read(permit).await?, tenant, name)?;
+        Ok(AddedAuthority { linked: count, revision: added.revision.max(linked.revision), warnings, ..added })
+    }
+
+    async fn check_overlap(&self, permit: Permit<'_>, authority: &Authority) -> Result<(), Error> {
+        if overlaps::may_cross_tenants(permit) {
+            return Ok(());
+        }
+        let (reader, authority) = (self.read(permit).await?, authority.clone());
+        // A second copy of a trusted certificate is refused for everybody, as a conflict.
+        let crosses = off_the_workers(move || {
+            let is_new = query::authority_by_fingerprint(&reader, &authority.fingerprint)?.is_none();
+            Ok(is_new && plan::crosses_tenants(&reader, &authority)?)
+        });
+        if crosses.await? { Err(overlaps::forbidden("this authority's hierarchy")) } else { Ok(()) }
     }
 
     async fn add_authority(&self, permit: Permit<'_>, authority: Authority) -> Result<AddedAuthority, Error> {
         let operation = Operation::CreateAuthority { authority: authority.clone() };
         let revision = self.fulfil(permit, operation).await?.revision;
-        Ok(AddedAuthority { authority, revision, linked: 0 })
+        Ok(AddedAuthority { authority, revision, linked: 0, warnings: Vec::new() })
     }
 
     pub(crate) async fn list_authorities(
@@ -164,6 +196,7 @@ fn row(
         created,
         sealed_key,
         first_use: None,
+        changed: None,
     })
 }
 

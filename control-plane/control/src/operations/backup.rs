@@ -3,10 +3,10 @@
 use revoq_credentials::audit::Verifier;
 use revoq_credentials::query::{self, AuditHead};
 use revoq_credentials::replay::redo;
-use revoq_credentials::{AuditEntry, Operation, Refusal};
+use revoq_credentials::{AuditEntry, Certificate, Operation, Refusal};
 use revoq_proto::secret::Secret;
 
-use super::{Asked, Operations};
+use super::{Asked, Operations, precautions};
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::backup::{Parts, take};
 use crate::error::Error;
@@ -56,6 +56,7 @@ impl Operations {
                 "the cluster waits for no audit log: it was not restored, or devices are let in".to_owned(),
             )
         })?;
+        self.plane.migrate().await?;
         let mut until = restored.replayed;
         let mut verifier = Verifier::after(until.number, until.hash);
         let mut unfinished = Vec::new();
@@ -68,7 +69,7 @@ impl Operations {
                 Error::Precondition(format!("the log does not go on after entry {}: {fault}", until.number))
             })?;
             until = AuditHead { number: entry.number, hash: entry.hash };
-            unfinished.extend(self.redo(permit, entry).await?);
+            unfinished.extend(Box::pin(self.redo(permit, entry)).await?);
         }
         if until != restored.replayed || how.is_complete {
             let is_complete = how.is_complete;
@@ -77,28 +78,54 @@ impl Operations {
         Ok((until.number, unfinished))
     }
 
-    async fn redo(&self, permit: Permit<'_>, entry: AuditEntry) -> Result<Option<Unfinished>, Error> {
-        let redo = redo(&entry);
-        let done = match redo.operation {
-            None => Ok(()),
-            Some(Operation::Transition { selector, transition, comment }) => {
-                let asked = Asked { selector, in_hexadecimal: None, issuer_certificate: None };
-                let transition = self.transition(permit.caller(), asked, transition, comment, false);
-                Box::pin(transition).await.map(drop)
-            }
-            Some(operation) => self.change(permit, operation).await.map(drop),
+    async fn redo(&self, permit: Permit<'_>, entry: AuditEntry) -> Result<Vec<Unfinished>, Error> {
+        let redo = redo(&entry).map_err(|damaged| Error::Precondition(damaged.to_string()))?;
+        let unfinished = |subject, reason| Unfinished {
+            number: entry.number,
+            action: entry.action.clone(),
+            subject,
+            reason,
         };
+        let (mut left, mut done) = (Vec::new(), Ok(()));
+        if let Some(operation) = redo.operation {
+            for Certificate { id, tenant, device, .. } in self.take_precautions(permit, &operation).await? {
+                left.push(unfinished(
+                    format!("certificate {id} of device {tenant}/{device}"),
+                    precautions::REMEDY.to_owned(),
+                ));
+            }
+            done = self.repeat(permit, operation).await;
+        }
         let reason = match done {
             Ok(()) if redo.is_lost => "the log does not hold it: do it again".to_owned(),
-            Ok(()) => return Ok(None),
-            Err(error) if is_so_already(&error) => return Ok(None),
+            Ok(()) => return Ok(left),
+            Err(Error::Refused(Refusal::NotFound { what, .. })) if what == "authority" => {
+                "the authority is not in the backup: if you trust or create it again, repeat this".to_owned()
+            }
+            Err(error) if is_so_already(&error) => return Ok(left),
             Err(error @ (Error::Refused(_) | Error::Precondition(_) | Error::Invalid { .. })) => {
                 error.to_string()
             }
             Err(error) => return Err(error),
         };
-        let AuditEntry { number, action, subject, .. } = entry;
-        Ok(Some(Unfinished { number, action, subject, reason }))
+        left.push(unfinished(entry.subject.clone(), reason));
+        Ok(left)
+    }
+
+    async fn repeat(&self, permit: Permit<'_>, operation: Operation) -> Result<(), Error> {
+        match operation {
+            Operation::Transition { selector, transition, comment } => {
+                let asked = Asked { selector, in_hexadecimal: None, issuer_certificate: None };
+                match Box::pin(self.transition(permit.caller(), asked, transition, comment, false)).await {
+                    Err(Error::NothingToDelete { cause, .. }) => Err(*cause),
+                    done => done.map(drop),
+                }
+            }
+            operation => match self.change(permit, operation).await?.certificate {
+                Some(id) => self.link_certificate(permit, id).await,
+                None => Ok(()),
+            },
+        }
     }
 }
 

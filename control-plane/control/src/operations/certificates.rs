@@ -1,19 +1,21 @@
 //! Certificates of devices: issuing, registering, reading.
 
-use revoq_credentials::query::{self, CertificateFilter, Selection};
+use revoq_credentials::plan::{self, Placement};
+use revoq_credentials::query::{self, Admissions, CertificateFilter, Selection};
 use revoq_credentials::{
-    AuthorityName, Certificate, DeviceName, Held, NewCertificate, Operation, Outcome, Revision, Selector,
-    Status, TenantName,
+    AuthorityName, Certificate, DeviceName, Feature, Fingerprint, Held, NewCertificate, Operation, Outcome,
+    Revision, Selector, Status, TenantName,
 };
 use revoq_rows::Reader;
 use zeroize::Zeroizing;
 
 use super::authorities::certificates;
-use super::links::companions;
 use super::{
-    Asked, Operations, Part, PartOf, Seen, TTL_MAX_MS, common_name, found_tenant, pages, seen, serials, ttl,
+    Asked, Operations, Part, PartOf, Seen, TTL_MAX_MS, common_name, found_tenant, overlaps, pages, seen,
+    serials, ttl,
 };
 use crate::access::{Action, Caller, Permit, Reach};
+use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::signer::device::{self, DeviceRequest};
 use crate::signer::{Csr, GeneratedKey, NAMES_MAX, PublicKey, San};
@@ -133,13 +135,38 @@ impl Operations {
         let mut given = certificates(certificate)?;
         let der = given.remove(0);
         device::expect_key_taken(&der)?;
-        let companions = companions(&der, given);
-        let (authority, registration) = self.registration(permit, &tenant, &der, companions).await?;
+        let placed = self.place(permit, &tenant, &der, given).await?;
+        // A certificate that is registered already is refused for everybody, as a conflict.
+        if placed.crosses_tenants
+            && !overlaps::may_cross_tenants(permit)
+            && query::certificate_by_fingerprint(&self.read(permit).await?, &Fingerprint::of(&der))?.is_none()
+        {
+            return Err(overlaps::forbidden("this certificate's issuer"));
+        }
+        let Placement { authority, registration, .. } = placed;
+        // Intermediates alone matter only to an authority that is trusted later. The first release does not store them.
+        let is_stored = authority.is_some()
+            || (!registration.companions.is_empty()
+                && self.plane.expect_known(Feature::LinkedCertificates).await.is_ok());
+        let registration = is_stored.then_some(registration);
         let new = NewCertificate { registration, ..device::describe(tenant, device, authority, der)? };
-        let id = new.id;
-        let added = self.add_certificate(permit, new).await?;
-        self.relink(permit, id).await?;
-        Ok(added)
+        let (certificate, revision) = self.add_certificate(permit, new).await?;
+        self.link_certificate(permit, certificate.id).await?;
+        // Completing a restored certificate keeps its state.
+        let stored = query::certificate_by_id(&self.read(permit).await?, &certificate.id)?;
+        Ok((stored.unwrap_or(certificate), revision))
+    }
+
+    /// See [`plan::place`].
+    pub(super) async fn place(
+        &self,
+        permit: Permit<'_>,
+        tenant: &TenantName,
+        der: &[u8],
+        given: Vec<Vec<u8>>,
+    ) -> Result<Placement, Error> {
+        let (reader, tenant, der) = (self.read(permit).await?, tenant.clone(), der.to_vec());
+        off_the_workers(move || Ok(plan::place(&reader, &tenant, &der, &given)?)).await
     }
 
     async fn add_certificate(
@@ -164,7 +191,8 @@ impl Operations {
         found_tenant(&reader, tenant)?;
         let read = |rows| {
             let page = query::list_certificates(&reader, tenant, filter, rows, part.token.as_ref())?;
-            page.try_map(|certificate| seen::certificate(&reader, certificate))
+            let mut admissions = Admissions::new(&reader)?;
+            page.try_map(|certificate| seen::certificate(&reader, &mut admissions, certificate))
         };
         Ok(PartOf::of(pages::fit(part.rows, read)?, reader.applied()))
     }
@@ -177,7 +205,7 @@ impl Operations {
         let permit = self.access.permit(caller, Action::ShowCertificate, Reach::Visible)?;
         let selector = self.named(permit, asked).await?.selector;
         let reader = self.read(permit).await?;
-        Ok(seen::certificate(&reader, one(&reader, &selector)?)?)
+        Ok(seen::certificate(&reader, &mut Admissions::new(&reader)?, one(&reader, &selector)?)?)
     }
 }
 
@@ -218,7 +246,7 @@ fn names(texts: &[String]) -> Result<Vec<San>, Error> {
 /// The certificate as it stands now that it is added.
 fn added(new: NewCertificate, outcome: &Outcome) -> Certificate {
     Certificate {
-        id: new.id,
+        id: outcome.certificate.unwrap_or(new.id),
         tenant: new.tenant,
         device: new.device,
         authority: new.authority,

@@ -53,6 +53,7 @@ impl Operations {
                 warnings.extend(warnings::of_tenants(&reader, has_policies)?);
             }
             warnings.extend(warnings::of_drained(&reader)?);
+            warnings.extend(warnings::of_certificates(&reader, caller.scope())?);
             warnings.extend(self.plane.clock_warnings());
             ClusterStatus {
                 name: query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default(),

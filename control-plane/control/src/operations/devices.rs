@@ -76,8 +76,10 @@ impl Operations {
             .ok_or_else(|| Error::NotFound { what: "device", value: format!("{tenant}/{name}") })?;
         let mut certificates = query::certificates_of_device(&reader, tenant, name)?;
         pages::shorten(&mut certificates, |certificate| certificate.der.clear());
-        let certificates =
-            certificates.into_iter().map(|certificate| seen::certificate(&reader, certificate));
+        let mut admissions = query::Admissions::new(&reader)?;
+        let certificates = certificates
+            .into_iter()
+            .map(|certificate| seen::certificate(&reader, &mut admissions, certificate));
         let passwords = query::passwords_of_device(&reader, tenant, name)?;
         let passwords = passwords.into_iter().map(|password| seen::password(&reader, password));
         let tokens = query::tokens_of_device(&reader, tenant, name)?;

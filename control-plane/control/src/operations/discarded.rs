@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, TenantName, TopicMap, query};
+use revoq_credentials::query::Admissions;
+use revoq_credentials::{
+    DeviceName, Fingerprint, Millis, NodeId, RevokedSerial, TenantName, TopicMap, query,
+};
 use revoq_mqtt::{TopicFilter, TopicMaps};
 use revoq_rows::ReadError;
 use revoq_shard::Position;
@@ -69,9 +72,10 @@ impl States {
     /// The credentials of sessions that end with a tenant or an authority.
     fn credentials_of(&self, filter: &SessionFilter) -> Result<Vec<Fingerprint>, ReadError> {
         let (mut found, mut failed) = (Vec::new(), Ok(()));
+        let mut admissions = Admissions::new(&self.credentials)?;
         log::credentials(&self.messages, |fingerprint, tenant| {
             let fingerprint = Fingerprint(fingerprint.0);
-            match self.is_of(&fingerprint, tenant, filter) {
+            match is_of(&mut admissions, &fingerprint, tenant, filter) {
                 Ok(true) if found.last() != Some(&fingerprint) => found.push(fingerprint),
                 Ok(_) => {}
                 Err(error) => failed = Err(error),
@@ -79,22 +83,6 @@ impl States {
             failed.is_ok()
         })?;
         failed.map(|()| found)
-    }
-
-    fn is_of(
-        &self,
-        credential: &Fingerprint,
-        tenant: &str,
-        filter: &SessionFilter,
-    ) -> Result<bool, ReadError> {
-        match filter {
-            SessionFilter::Tenant(name) => Ok(name.as_str() == tenant),
-            SessionFilter::Authority(of, name) if of.as_str() == tenant => {
-                let authority = query::authority_of_sessions(&self.credentials, credential)?;
-                Ok(authority.as_ref() == Some(name))
-            }
-            _ => Ok(false),
-        }
     }
 
     /// Sessions that subscribe to a topic of the map, by either name.
@@ -130,4 +118,29 @@ impl States {
         let client = Client { tenant: tenant.clone(), device, client_id };
         rights::topic_maps(&self.credentials, &client, now).unwrap_or_default()
     }
+}
+
+/// Whether the sessions of a tenant that used a credential end with what the filter names.
+fn is_of(
+    admissions: &mut Admissions<'_>,
+    credential: &Fingerprint,
+    tenant: &str,
+    filter: &SessionFilter,
+) -> Result<bool, ReadError> {
+    let owner = match filter {
+        SessionFilter::Tenant(name) => return Ok(name.as_str() == tenant),
+        SessionFilter::Authority(of, _) | SessionFilter::Serial(RevokedSerial { tenant: of, .. })
+            if of.as_str() == tenant =>
+        {
+            admissions.session_owner(of, credential)?
+        }
+        _ => return Ok(false),
+    };
+    let view = admissions.view();
+    Ok(!view.is_superseded(&owner)
+        && match filter {
+            SessionFilter::Authority(_, name) => view.is_below(&owner, name.as_str()),
+            SessionFilter::Serial(serial) => view.is_below_serial(&owner, serial),
+            _ => false,
+        })
 }

@@ -1,8 +1,11 @@
-//! Would a certificate be let in now, and why (not)?
+//! Explaining the admission verdict on a credential. The verdict itself is that of a broker node.
 
-use revoq_credentials::query::{self, Standing};
-use revoq_credentials::x509::{self, KEYS_TAKEN};
-use revoq_credentials::{Certificate, Millis, Revision, State, Status};
+use revoq_credentials::query::{self, Admissions};
+use revoq_credentials::x509::KEYS_TAKEN;
+use revoq_credentials::{
+    Cause, Certificate, DeviceName, Held, Millis, PathDenial, Principal, Revision, Selector, State, Status,
+    TenantName, Verdict, View,
+};
 use revoq_rows::{ReadError, Reader};
 
 use super::certificates::one;
@@ -10,14 +13,14 @@ use super::{Asked, Operations};
 use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 
-/// Why a certificate would be let in, or not.
+/// Why a certificate would be accepted or rejected.
 pub(crate) struct Explained {
-    /// In the order in which a broker makes them, the deciding one last.
+    /// In the order of the verdict, up to the first that fails.
     pub(crate) checks: Vec<Check>,
     pub(crate) revision: Revision,
 }
 
-/// One thing that a broker looks at.
+/// One input of the verdict.
 pub(crate) struct Check {
     pub(crate) subject: String,
     pub(crate) finding: String,
@@ -37,43 +40,83 @@ impl Operations {
         let checks = checks(&reader, &certificate, self.now())?;
         Ok(Explained { checks, revision: Revision(reader.applied()) })
     }
+
+    /// The verdict on each credential of a device, used alone.
+    pub(crate) async fn device_verdicts(
+        &self,
+        caller: &Caller,
+        tenant: TenantName,
+        name: DeviceName,
+    ) -> Result<Vec<(Held, Verdict)>, Error> {
+        let reader =
+            self.read(self.access.permit(caller, Action::ShowDevice, Reach::Tenant(&tenant))?).await?;
+        let query::Selection::Credentials { credentials, .. } =
+            query::select(&reader, &Selector::Device { tenant, name })?
+        else {
+            return Ok(Vec::new());
+        };
+        let (mut admissions, now) = (Admissions::new(&reader)?, self.now());
+        let with_verdict = |credential| {
+            let principal = admissions.principal(&credential)?;
+            Ok((credential, admissions.view().verdict(&principal, now)))
+        };
+        credentials.into_iter().map(with_verdict).collect()
+    }
 }
 
-/// In the order of a broker's verdict, up to the first that fails.
 fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result<Vec<Check>, ReadError> {
-    let standing = query::standing(reader, certificate)?;
-    let mut all = vec![tenant(certificate, &standing)];
-    all.extend(authority(certificate, &standing));
-    all.extend(further_authorities(reader, certificate)?);
-    all.push(state(format!("device {}/{}", certificate.tenant, certificate.device), standing.device));
-    all.push(state(format!("certificate {}", certificate.id), Some(standing.certificate)));
-    all.push(validity(certificate, &standing, now));
-    all.extend(unusable_key(certificate));
+    let mut admissions = Admissions::new(reader)?;
+    let principal = admissions.principal(&Held::Certificate(Box::new(certificate.clone())))?;
+    let (view, standing) = (admissions.view(), query::standing(reader, certificate)?);
+    let cause = match view.verdict(&principal, now) {
+        Verdict::Allow => None,
+        Verdict::Deny(cause) => Some(cause),
+    };
+    let Certificate { id, tenant, device, not_before, not_after, .. } = certificate;
+    let mut all = vec![state(format!("tenant {tenant}"), standing.tenant)];
+    all.extend(path(reader, view, &principal)?);
+    all.push(state(format!("device {tenant}/{device}"), standing.device));
+    all.push(state(format!("certificate {id}"), Some(standing.certificate)));
+    let end = view.certificate_end(&principal).unwrap_or(*not_after);
+    let check = |subject: &str, finding, passed| Check { subject: subject.to_owned(), finding, passed };
+    let valid = || check("validity", format!("valid until {end}"), true);
+    match cause {
+        None => {
+            all.iter_mut().for_each(|check| check.passed = true);
+            all.push(valid());
+        }
+        Some(Cause::NotYetValid) => {
+            all.push(check("validity", format!("not valid before {not_before}"), false))
+        }
+        Some(Cause::Expired) => all.push(check("validity", format!("expired at {end}"), false)),
+        Some(Cause::UnusableKey(key)) => {
+            all.extend([valid(), check("key", format!("{key}: {KEYS_TAKEN}"), false)])
+        }
+        // Shown only if no state above accounts for it.
+        Some(cause) => all.push(check("verdict", cause.to_string(), false)),
+    }
     let decided = all.iter().position(|check| !check.passed).map_or(all.len(), |failed| failed + 1);
     all.truncate(decided);
     Ok(all)
 }
 
-fn tenant(certificate: &Certificate, standing: &Standing) -> Check {
-    state(format!("tenant {}", certificate.tenant), standing.tenant)
-}
-
-fn authority(certificate: &Certificate, standing: &Standing) -> Option<Check> {
-    let name = certificate.authority.as_ref()?;
-    let status = standing.authority.as_ref().map(|authority| authority.status);
-    Some(state(format!("authority {}/{name}", certificate.tenant), status))
-}
-
-/// Those that a registered certificate falls with besides.
-fn further_authorities(reader: &dyn Reader, certificate: &Certificate) -> Result<Vec<Check>, ReadError> {
-    let tenant = &certificate.tenant;
-    let names = query::registration(reader, &certificate.id)?.unwrap_or_default().authorities;
-    let others = names.into_iter().filter(|name| certificate.authority.as_ref() != Some(name));
-    let check = |name| {
-        let status = query::authority(reader, tenant, &name)?.map(|authority| authority.status);
-        Ok(state(format!("authority {tenant}/{name}"), status))
+/// The authorities above a certificate, nearest first, and the denial among them.
+fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<Check>, ReadError> {
+    let authority = |name| {
+        let status = query::authority(reader, &principal.tenant, &name)?.map(|authority| authority.status);
+        Ok(state(format!("authority {}/{name}", principal.tenant), status))
     };
-    others.map(check).collect()
+    let allowed = view.authority_path(principal).into_iter().take_while(|(_, state)| !state.is_denied());
+    let mut checks = allowed.map(|(name, _)| authority(name)).collect::<Result<Vec<_>, ReadError>>()?;
+    match view.path_denial(principal) {
+        Some(PathDenial::Authority { name, .. }) => checks.push(authority(name)?),
+        Some(PathDenial::Serial(revoked) | PathDenial::IssuerSerial(revoked)) => {
+            let finding = format!("{}: {}", State::Revoked, revoked.reason);
+            checks.push(Check { subject: revoked.to_string(), finding, passed: false });
+        }
+        Some(PathDenial::Undecided) | None => {}
+    }
+    Ok(checks)
 }
 
 fn state(subject: String, status: Option<Status>) -> Check {
@@ -81,27 +124,4 @@ fn state(subject: String, status: Option<Status>) -> Check {
     let reason = status.and_then(|status| status.reason);
     let finding = reason.map_or_else(|| state.to_string(), |reason| format!("{state}: {reason}"));
     Check { subject, finding, passed: !state.is_denied() }
-}
-
-/// Of the certificate and its authority, whichever ends first. Brokers do not look at notBefore in live sessions;
-/// the handshake does.
-fn validity(certificate: &Certificate, standing: &Standing, now: Millis) -> Check {
-    // Of an external authority's leaf it is the registration that vouches for it.
-    let authority = standing.authority.as_ref().filter(|authority| authority.sealed_key.is_some());
-    let authority = authority.map(|authority| authority.not_after);
-    let end = authority.map_or(certificate.not_after, |end| end.min(certificate.not_after));
-    let begin = certificate.not_before;
-    let (finding, passed) = match now {
-        now if now < begin => (format!("not valid before {begin}"), false),
-        now if now > end => (format!("expired at {end}"), false),
-        _ => (format!("valid until {end}"), true),
-    };
-    Check { subject: "validity".to_owned(), finding, passed }
-}
-
-/// A key whose signatures brokers do not accept.
-fn unusable_key(certificate: &Certificate) -> Option<Check> {
-    let key = x509::parse(&certificate.der).ok()?.key;
-    let finding = format!("{key}: {KEYS_TAKEN}");
-    (!key.can_authenticate()).then(|| Check { subject: "key".to_owned(), finding, passed: false })
 }

@@ -9,7 +9,6 @@ use revoq_rows::{ReadError, Reader};
 use tracing::info;
 
 use super::Operations;
-use super::links::companions;
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::blocking::off_the_workers;
 use crate::error::Error;
@@ -86,9 +85,11 @@ impl Operations {
     ) -> Result<Option<Refusal>, Error> {
         let Made { by: AuthorityView { tenant, name, .. }, device, taken } = made;
         let Newcomer { leaf, intermediates } = newcomer;
-        let companions = companions(&leaf, intermediates);
-        let (nearest, registration) = self.registration(permit, &tenant, &leaf, companions).await?;
-        let mut registration = registration.unwrap_or_default();
+        let (nearest, mut registration) = match self.place(permit, &tenant, &leaf, intermediates).await {
+            Ok(placed) => (placed.authority, placed.registration),
+            Err(Error::Refused(refusal)) => return Ok(Some(refusal)),
+            Err(error) => return Err(error),
+        };
         registration.authorities.extend(nearest);
         registration.authorities.retain(|above| *above != name);
         let needs_approval = taken.needs_approval;
@@ -103,7 +104,7 @@ impl Operations {
         }
         drop(reader);
         match self.change(permit, operation).await {
-            Ok(_) => self.relink(permit, id).await?,
+            Ok(_) => self.link_certificate(permit, id).await?,
             Err(Error::Refused(refusal)) => return Ok(Some(refusal)),
             Err(error) => return Err(error),
         }

@@ -345,7 +345,8 @@ fn keeps_out(
 /// A credential, or its authority, if that is suspended.
 fn suspended(state: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<String>, ReadError> {
     let (what, own) = if let Some(certificate) = query::certificate_by_fingerprint(state, fingerprint)? {
-        let seen = seen::certificate(state, certificate)?;
+        let seen =
+            seen::certificate(state, &mut revoq_credentials::query::Admissions::new(state)?, certificate)?;
         if let Some((authority, State::Suspended)) = seen.denied_by {
             return Ok(Some(authority));
         }

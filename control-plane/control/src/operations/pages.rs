@@ -68,7 +68,9 @@ impl Item for AuditEntry {
     fn bytes(&self) -> usize {
         let AuditEntry { actor, action, subject, before, after, detail, outcome, .. } = self;
         let texts = [actor, action, subject, before, after, detail, outcome];
-        ITEM_BYTES + texts.iter().map(|text| text.len()).sum::<usize>()
+        ITEM_BYTES
+            + texts.iter().map(|text| text.len()).sum::<usize>()
+            + self.record.as_ref().map_or(0, Vec::len)
     }
 }
 

@@ -15,7 +15,6 @@ impl Operations {
     pub(super) async fn or_repeat(
         &self,
         permit: Permit<'_>,
-        transition: Transition,
         dry_run: bool,
         result: Result<Transitioned, Error>,
     ) -> Result<Transitioned, Error> {
@@ -25,7 +24,19 @@ impl Operations {
                     if dry_run { Revision(0) } else { Revision(self.read(permit).await?.applied()) };
                 Ok(Transitioned { revision, unchanged: 1, repeat: Some(refusal), ..Default::default() })
             }
-            // Most deletions leave no record, so a repeat cannot be told from a wrong name and remains an error.
+            result => result,
+        }
+    }
+
+    /// Most deletions leave no record, so a repeat cannot be told from a wrong name. It remains an error, with the current revision.
+    pub(super) async fn or_nothing_to_delete(
+        &self,
+        permit: Permit<'_>,
+        transition: Transition,
+        dry_run: bool,
+        result: Result<Transitioned, Error>,
+    ) -> Result<Transitioned, Error> {
+        match result {
             Err(error @ (Error::NotFound { .. } | Error::Refused(Refusal::NotFound { .. })))
                 if transition == Transition::Delete && !dry_run =>
             {

@@ -1,6 +1,7 @@
 //! Credentials as brokers see them: in the worse of their own state and that of what stands above them.
 
-use revoq_credentials::{Certificate, DeviceName, Password, State, TenantName, Token, query};
+use revoq_credentials::query::Admissions;
+use revoq_credentials::{Certificate, DeviceName, Held, Password, State, TenantName, Token, query};
 use revoq_rows::{ReadError, Reader};
 
 /// A credential, and what denies it from above.
@@ -12,15 +13,13 @@ pub(crate) struct Seen<T> {
 
 pub(super) fn certificate(
     reader: &dyn Reader,
+    admissions: &mut Admissions<'_>,
     certificate: Certificate,
 ) -> Result<Seen<Certificate>, ReadError> {
-    let Certificate { id, tenant, device, authority, .. } = &certificate;
-    let mut above = of_device(reader, tenant, device)?;
-    let registration = query::registration(reader, id)?.unwrap_or_default();
-    for name in authority.iter().chain(&registration.authorities) {
-        let status = query::authority(reader, tenant, name)?.map(|authority| authority.status.state);
-        above.push((format!("authority {tenant}/{name}"), status.unwrap_or(State::Deleted)));
-    }
+    let mut above = of_device(reader, &certificate.tenant, &certificate.device)?;
+    let principal = admissions.principal(&Held::Certificate(Box::new(certificate.clone())))?;
+    above
+        .extend(admissions.view().path_denial(&principal).map(|denial| (denial.to_string(), denial.state())));
     let denied_by = worst(certificate.status.state, above);
     Ok(Seen { item: certificate, denied_by })
 }

@@ -7,8 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use revoq_credentials::plan::{self, SerialIssuer};
 use revoq_credentials::query::Selection;
-use revoq_credentials::{Certificate, Issuer, Operation, Refusal, Selector, Serial, TenantName, query, x509};
+use revoq_credentials::{
+    Certificate, Issuer, Operation, Refusal, RevocationReason, RevokedSerial, Selector, Serial, TenantName,
+    query, x509,
+};
 use revoq_rows::{ReadError, Reader};
 use tracing::warn;
 
@@ -58,6 +62,30 @@ impl Operations {
         let reader = self.read(permit).await?;
         // Signatures are verified.
         off_the_workers(move || search.find(&reader)).await
+    }
+
+    /// The revocation of a serial number that no registered certificate has, if its issuer is an external authority or directly
+    /// below one. `None` for any other selector.
+    pub(super) async fn unseen_serial(
+        &self,
+        permit: Permit<'_>,
+        asked: &Asked,
+        reason: RevocationReason,
+    ) -> Result<Option<RevokedSerial>, Error> {
+        let Asked { selector: Selector::Serial { issuer, serial }, in_hexadecimal, issuer_certificate } =
+            asked.clone()
+        else {
+            return Ok(None);
+        };
+        let search = Search {
+            issuer,
+            serial,
+            in_hexadecimal,
+            signer: issuer_certificate,
+            scope: permit.tenant().cloned(),
+        };
+        let reader = self.read(permit).await?;
+        off_the_workers(move || search.unseen(&reader, reason)).await
     }
 
     /// As [`Operations::named`], for a change. What is refused here becomes no command, and is in the audit log all the same.
@@ -174,6 +202,25 @@ impl Search {
                 )))
             }
         }
+    }
+
+    fn unseen(self, reader: &dyn Reader, reason: RevocationReason) -> Result<Option<RevokedSerial>, Error> {
+        if !matches!(self.find(reader), Err(Error::NotFound { .. })) {
+            return Ok(None);
+        }
+        let mut issuers =
+            plan::serial_issuers(reader, self.scope.as_ref(), &self.issuer, self.signer.as_deref())?;
+        let problem = match (issuers.pop(), &self.in_hexadecimal) {
+            (None, _) => return Ok(None),
+            (Some(_), Some(other)) => format!("its digits can be read in two ways; say which, {} or {other}", self.serial),
+            (Some(_), None) if !issuers.is_empty() => {
+                "several authorities have that name; give the tenant, and the issuer's certificate instead of its name".to_owned()
+            }
+            (Some(SerialIssuer { tenant, name, key }), None) => {
+                return Ok(Some(RevokedSerial { tenant, issuer: name, serial: self.serial, issuer_key: key, reason }));
+            }
+        };
+        Err(Error::Precondition(format!("no registered certificate has serial number {self}, and {problem}")))
     }
 
     fn with_serial(&self, reader: &dyn Reader, serial: &Serial) -> Result<Found, ReadError> {

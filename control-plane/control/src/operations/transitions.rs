@@ -5,21 +5,22 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use revoq_credentials::limits::COMMENT_BYTES_MAX;
+use revoq_credentials::plan::{self, Link};
 use revoq_credentials::{
-    Authority, Change, Event, Fingerprint, NodeId, Operation, Outcome, Refusal, Revision, Selector, Serial,
-    Transition, query,
+    Authority, Change, Event, Feature, NodeId, Operation, Outcome, Refusal, Revision, Selector, Serial,
+    State, Transition, query,
 };
 use tokio_stream::Stream;
 use tonic::Status;
 use tracing::warn;
 
-use super::links::Linked;
-use super::{Asked, Operations, audit, warnings};
+use super::{Asked, Operations, audit, overlaps, precautions, warnings};
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::fences::FenceUpdate;
 use crate::sessions::{FromBrokers, SessionCount, SessionFilter};
 use crate::tickets::fresh_ticket_keys;
+use crate::upkeep::Linked;
 
 /// The states of a broker that serves nobody, whose sessions therefore need no count.
 const SERVING_NOBODY: [&str; 2] = ["fenced", "gone"];
@@ -43,6 +44,13 @@ pub(crate) struct Transitioned {
     pub(crate) repeat: Option<Refusal>,
 }
 
+/// An external authority that changes its state.
+struct External {
+    authority: Authority,
+    /// See [`Operations::needed_links`].
+    links: Vec<Link>,
+}
+
 impl Operations {
     /// Changes the state of whatever a selector names; `comment` is for the audit log. With `dry_run` nothing changes.
     pub(crate) async fn transition(
@@ -55,20 +63,37 @@ impl Operations {
     ) -> Result<Transitioned, Error> {
         let permit = self.access.permit_transition(caller, &asked.selector)?;
         check_comment(&comment)?;
-        let (serial, done) = if dry_run {
-            let named = self.named(permit, asked).await?;
-            (named.serial, self.rehearse_transition(permit, named.selector, transition, comment).await)
-        } else {
-            match self.named_for(permit, &transition.to_string(), asked).await {
-                Ok(named) => {
-                    (named.serial, self.carry_out(permit, named.selector, transition, comment).await)
-                }
-                Err(error) => (None, Err(error)),
+        let (serial, done) = match self.operation(permit, asked, transition, comment, dry_run).await {
+            Ok((serial, operation)) => {
+                (serial, Box::pin(self.change_state(permit, operation, dry_run)).await)
             }
+            Err(error) => (None, Err(error)),
         };
-        let mut done = self.or_repeat(permit, transition, dry_run, done).await?;
+        let mut done = self.or_nothing_to_delete(permit, transition, dry_run, done).await?;
         done.warnings.extend(warnings::of_transition(transition));
         Ok(Transitioned { serial, ..done })
+    }
+
+    /// The command for a request, and the reading of an ambiguous serial number that it uses.
+    async fn operation(
+        &self,
+        permit: Permit<'_>,
+        asked: Asked,
+        transition: Transition,
+        comment: String,
+        dry_run: bool,
+    ) -> Result<(Option<Serial>, Operation), Error> {
+        if let Transition::Revoke(reason) = transition
+            && let Some(serial) = self.unseen_serial(permit, &asked, reason).await?
+        {
+            self.plane.expect_known(Feature::DurableRevocation).await?;
+            return Ok((None, Operation::RevokeSerial { serial, comment }));
+        }
+        let named = match dry_run {
+            true => self.named(permit, asked).await?,
+            false => self.named_for(permit, &transition.to_string(), asked).await?,
+        };
+        Ok((named.serial, Operation::Transition { selector: named.selector, transition, comment }))
     }
 
     /// Updates until each node has confirmed a revision or is fenced. A scoped call can wait for any revision, but sees
@@ -110,46 +135,92 @@ impl Operations {
         Ok((Revision(after), events))
     }
 
+    async fn change_state(
+        &self,
+        permit: Permit<'_>,
+        operation: Operation,
+        dry_run: bool,
+    ) -> Result<Transitioned, Error> {
+        let external = self.prepare(permit, &operation, dry_run).await?;
+        let is_denial =
+            !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. });
+        let mut warnings = Vec::new();
+        if let Operation::RevokeSerial { serial, .. } = &operation {
+            warnings.push(format!(
+                "no registered certificate has {serial}, so check the number: it applies to that certificate when it is presented, \
+                 and to every certificate below it"
+            ));
+        }
+        if let Some(External { authority, .. }) = external.as_ref().filter(|_| is_denial) {
+            warnings.extend(overlaps::warnings(&self.read(permit).await?, permit, authority)?);
+        }
+        let done = if dry_run {
+            warnings.extend(precautions::warning(&plan::precautions(&self.read(permit).await?, &operation)?));
+            self.rehearse_transition(
+                permit,
+                operation,
+                external.map(|external| external.links).unwrap_or_default(),
+            )
+            .await
+        } else {
+            warnings.extend(precautions::warning(&self.take_precautions(permit, &operation).await?));
+            self.carry_out(permit, operation, external, is_denial).await
+        };
+        Ok(Transitioned { warnings, ..self.or_repeat(permit, dry_run, done).await? })
+    }
+
+    /// Makes sure that a selector which names an external authority reaches every certificate below it. Returns the authority
+    /// if it is the one that changes.
+    async fn prepare(
+        &self,
+        permit: Permit<'_>,
+        operation: &Operation,
+        dry_run: bool,
+    ) -> Result<Option<External>, Error> {
+        let Operation::Transition { selector, .. } = operation else { return Ok(None) };
+        let (Selector::Authority { tenant, name }
+        | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
+        else {
+            return Ok(None);
+        };
+        let authority = query::authority(&self.read(permit).await?, tenant, name)?;
+        let Some(authority) = authority.filter(|authority| authority.sealed_key.is_none()) else {
+            return Ok(None);
+        };
+        if matches!(selector, Selector::IssuedBefore { .. }) {
+            return self.complete_index(permit, &authority, dry_run).await.map(|()| None);
+        }
+        Ok(Some(External { links: self.needed_links(permit, &authority, dry_run).await?, authority }))
+    }
+
     async fn carry_out(
         &self,
         permit: Permit<'_>,
-        selector: Selector,
-        transition: Transition,
-        comment: String,
+        operation: Operation,
+        external: Option<External>,
+        is_denial: bool,
     ) -> Result<Transitioned, Error> {
-        let external = self.external(permit, &selector).await?;
-        let unlinked = match &external {
-            Some(authority) => self.linkable(permit, authority).await?,
-            None => Vec::new(),
-        };
-        let is_authority = matches!(selector, Selector::Authority { .. });
-        let operation = Operation::Transition { selector, transition, comment };
+        let is_authority =
+            matches!(operation, Operation::Transition { selector: Selector::Authority { .. }, .. });
+        let links = external.as_ref().map_or(&[][..], |external| &external.links);
         let outcome = match self.fulfil(permit, operation).await {
-            Err(Error::Refused(refusal)) => unless_links_follow(refusal, &unlinked)?,
+            Err(Error::Refused(refusal)) => unless_links_follow(refusal, links)?,
             changed => changed?,
         };
-        if is_authority && transition != Transition::Reactivate {
+        if is_authority && is_denial {
             self.void_tickets(permit).await;
         }
-        // After the change, so that it is not held up: whatever is linked to a denied authority is denied with that.
+        // After the change, so that it is not held up.
         let linked = match &external {
-            Some(authority) => self.link(permit, authority).await?,
+            Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
             None => Linked::default(),
         };
         Ok(Transitioned {
-            revision: outcome.revision.max(Revision(linked.revision)),
+            revision: outcome.revision.max(linked.revision),
             credentials: outcome.changed + linked.certificates,
             unchanged: outcome.unchanged,
             ..Default::default()
         })
-    }
-
-    /// The trusted external authority that a selector names: it may have signed certificates that were registered before it
-    /// was trusted.
-    async fn external(&self, permit: Permit<'_>, selector: &Selector) -> Result<Option<Authority>, Error> {
-        let Selector::Authority { tenant, name } = selector else { return Ok(None) };
-        let authority = query::authority(&self.read(permit).await?, tenant, name)?;
-        Ok(authority.filter(|authority| authority.sealed_key.is_none()))
     }
 
     /// Tickets given out under an authority that is denied now shall not even be opened. Should this fail, the
@@ -167,16 +238,10 @@ impl Operations {
     async fn rehearse_transition(
         &self,
         permit: Permit<'_>,
-        selector: Selector,
-        transition: Transition,
-        comment: String,
+        operation: Operation,
+        unlinked: Vec<Link>,
     ) -> Result<Transitioned, Error> {
-        let unlinked = match self.external(permit, &selector).await? {
-            Some(authority) => self.linkable(permit, &authority).await?,
-            None => Vec::new(),
-        };
         let reader = self.read(permit).await?;
-        let operation = Operation::Transition { selector, transition, comment };
         let rehearsed = self.rehearse(&reader, permit, operation)?;
         drop(reader);
         let outcome = match rehearsed.result {
@@ -186,7 +251,10 @@ impl Operations {
         let mut filters = rehearsed.event.as_ref().map(denied).unwrap_or_default();
         if !unlinked.is_empty() {
             let discards = filters.iter().any(|(_, discards)| *discards);
-            filters.push((SessionFilter::Credentials(unlinked.clone()), discards));
+            filters.push((
+                SessionFilter::Credentials(unlinked.iter().map(|link| link.fingerprint).collect()),
+                discards,
+            ));
         }
         let sessions = self.sessions_cut(permit, filters).await?;
         Ok(Transitioned {
@@ -251,7 +319,7 @@ fn check_comment(comment: &str) -> Result<(), Error> {
 }
 
 /// An authority may be in the wanted state since before certificates could be linked to it: then they are what changes.
-fn unless_links_follow(refusal: Refusal, unlinked: &[Fingerprint]) -> Result<Outcome, Refusal> {
+fn unless_links_follow(refusal: Refusal, unlinked: &[Link]) -> Result<Outcome, Refusal> {
     match refusal {
         Refusal::Illegal { from, to, .. } if from == to && !unlinked.is_empty() => Ok(Outcome::default()),
         refusal => Err(refusal),
@@ -274,6 +342,12 @@ fn denied(event: &Event) -> Vec<(SessionFilter, bool)> {
             Change::Authority(authority) if authority.state.is_denied() => {
                 let filter = SessionFilter::Authority(authority.tenant.clone(), authority.name.clone());
                 filters.push((filter, authority.state.ends_sessions(None)));
+            }
+            Change::SerialRevoked(serial) => {
+                filters.push((
+                    SessionFilter::Serial(serial.clone()),
+                    State::Revoked.ends_sessions(Some(serial.reason)),
+                ));
             }
             _ => {}
         }

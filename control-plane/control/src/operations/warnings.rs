@@ -3,13 +3,58 @@
 use std::collections::BTreeSet;
 
 use revoq_credentials::limits::PAGE_SIZE_MAX;
+use revoq_credentials::x509::Outline;
 use revoq_credentials::{
-    Anonymous, ClientCertificate, Drained, Policy, RevocationReason, Settings, TenantName, Transition, query,
+    Anonymous, AuthorityView, ClientCertificate, Drained, Policy, RevocationReason, Settings, State,
+    TenantName, Transition, plan, query,
 };
 use revoq_rows::{ReadError, Reader};
 
 /// Tenants that a warning names, and drained nodes that are named.
 const NAMES_MAX: usize = 3;
+
+/// The first few items, and the number of the others.
+pub(super) fn some_of(items: impl ExactSizeIterator<Item = impl ToString>) -> String {
+    const LISTED_MAX: usize = 10;
+    let more = items.len().saturating_sub(LISTED_MAX);
+    let listed = items.take(LISTED_MAX).map(|item| item.to_string()).collect::<Vec<_>>().join(", ");
+    if more == 0 { listed } else { format!("{listed} and {more} more") }
+}
+
+/// For an authority that is trusted although it may not sign certificates. Rejecting it now would lock its devices out.
+pub(super) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
+    let is_lacking = authority.state != State::Deleted && !Outline::of(&authority.der)?.may_sign_certificates;
+    is_lacking.then(|| {
+        format!(
+            "the key usage of authority {}/{} lacks keyCertSign, so other software rejects its certificates: have it issued \
+             again with keyCertSign, and trust that certificate",
+            authority.tenant, authority.name
+        )
+    })
+}
+
+/// For the authorities and certificates of one tenant, or of all.
+pub(super) fn of_certificates(
+    reader: &dyn Reader,
+    scope: Option<&TenantName>,
+) -> Result<Vec<String>, ReadError> {
+    let mut authorities = query::all_authorities(reader)?;
+    authorities.retain(|authority| !authority.signs && scope.is_none_or(|scope| authority.tenant == *scope));
+    let mut warnings: Vec<String> = authorities.iter().filter_map(of_key_usage).collect();
+    if warnings.len() > NAMES_MAX {
+        let more = warnings.split_off(NAMES_MAX).len();
+        warnings.push(format!("{more} more authorities lack keyCertSign"));
+    }
+    let incomplete = plan::incomplete_certificates(reader, scope)?;
+    if !incomplete.is_empty() {
+        let devices = some_of(incomplete.iter().map(|one| format!("{}/{}", one.tenant, one.device)));
+        warnings.push(format!(
+            "the certificates of devices {devices} were restored without their contents, and are suspended whenever a denial may \
+             affect them: to end that, `revoqctl certificate register DEVICE FILE` for each"
+        ));
+    }
+    Ok(warnings)
+}
 
 /// Of the settings in force.
 pub(super) fn of(settings: &Settings) -> Vec<String> {

@@ -244,6 +244,7 @@ mod tests {
             created: Millis(0),
             sealed_key: None,
             first_use: None,
+            changed: None,
         };
         let ends = not_after(&authority, ttl_ms, NOW).map_err(|error| error.to_string())?;
         Ok((ends.0.0 - NOW.0, ends.1))

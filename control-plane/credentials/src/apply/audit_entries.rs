@@ -18,7 +18,8 @@ pub(super) fn append(transaction: &mut Transaction<'_>, command: &Command) -> Re
     }
     let mut head = query::audit_head(transaction)?.unwrap_or(AuditHead { number: 0, hash: audit::GENESIS });
     let has_record = drafts[0].outcome.is_empty() && transaction.uses(Feature::DurableRevocation)?;
-    let mut record = has_record.then(|| replay::record(&command.operation, !drafts[0].before.is_empty())).flatten();
+    let mut record =
+        has_record.then(|| replay::record(&command.operation, !drafts[0].before.is_empty())).flatten();
     for draft in drafts {
         let entry = AuditEntry { record: record.take(), ..entry(transaction, command, &draft, head) };
         transaction.put(keys::audit(entry.number), &entry);

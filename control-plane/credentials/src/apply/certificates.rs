@@ -56,16 +56,25 @@ pub(super) fn restore(
 }
 
 /// Replaces an incomplete certificate by the whole one. It keeps its id, its state and its times.
-fn complete(transaction: &mut Transaction<'_>, new: &NewCertificate, known: &Certificate) -> Result<Done, Error> {
+fn complete(
+    transaction: &mut Transaction<'_>,
+    new: &NewCertificate,
+    known: &Certificate,
+) -> Result<Done, Error> {
     unlink(transaction, known)?;
     forget(transaction, known);
     let Certificate { id, issued, first_used, last_used, .. } = *known;
-    let certificate = Certificate { id, issued, first_used, last_used, ..row(transaction, new, known.status) };
+    let certificate =
+        Certificate { id, issued, first_used, last_used, ..row(transaction, new, known.status) };
     insert(transaction, new, &certificate)
 }
 
 /// Writes a certificate, its registration, and its device if that is new.
-fn insert(transaction: &mut Transaction<'_>, new: &NewCertificate, certificate: &Certificate) -> Result<Done, Error> {
+fn insert(
+    transaction: &mut Transaction<'_>,
+    new: &NewCertificate,
+    certificate: &Certificate,
+) -> Result<Done, Error> {
     let mut device = match query::device(transaction, &new.tenant, &new.device)? {
         Some(device) => device,
         None => add_device(transaction, new)?,
@@ -81,7 +90,10 @@ fn insert(transaction: &mut Transaction<'_>, new: &NewCertificate, certificate: 
 }
 
 /// The registration row of a new certificate. One that is issued here has none.
-fn registration(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<Option<Registration>, ReadError> {
+fn registration(
+    transaction: &Transaction<'_>,
+    new: &NewCertificate,
+) -> Result<Option<Registration>, ReadError> {
     let mut registration = new.registration.clone();
     if first_use::status(new) != Status::INACTIVE {
         registration.get_or_insert_default().suspended_at = Some(transaction.revision);

@@ -20,7 +20,11 @@ pub(super) fn is_compromised(status: Status, is_authority: bool) -> bool {
 }
 
 /// Remembers the key of a DER certificate.
-pub(super) fn note(transaction: &mut Transaction<'_>, tenant: &TenantName, der: &[u8]) -> Result<(), ReadError> {
+pub(super) fn note(
+    transaction: &mut Transaction<'_>,
+    tenant: &TenantName,
+    der: &[u8],
+) -> Result<(), ReadError> {
     if transaction.uses(Feature::DurableRevocation)?
         && let Some(key) = key_id(der)
     {

@@ -22,7 +22,8 @@ pub(super) fn note(transaction: &mut Transaction<'_>, certificate: &Certificate)
     {
         return Ok(false);
     }
-    let issuer = certificate.authority.as_ref().map(|name| query::authority(transaction, &certificate.tenant, name));
+    let issuer =
+        certificate.authority.as_ref().map(|name| query::authority(transaction, &certificate.tenant, name));
     let is_incomplete = issuer.transpose()?.flatten().is_none_or(|issuer| issuer.sealed_key.is_none());
     if is_incomplete {
         transaction.mark(key(certificate));
@@ -43,7 +44,8 @@ pub(super) fn completed_by(
     new: &NewCertificate,
 ) -> Result<Option<Certificate>, ReadError> {
     let Some(known) = query::row_by_fingerprint(transaction, &new.fingerprint)? else { return Ok(None) };
-    let is_same = (&known.tenant, &known.device) == (&new.tenant, &new.device) && known.status.state != State::Deleted;
+    let is_same =
+        (&known.tenant, &known.device) == (&new.tenant, &new.device) && known.status.state != State::Deleted;
     Ok((is_same && transaction.exists(&key(&known))?).then_some(known))
 }
 

@@ -71,7 +71,10 @@ pub(super) fn remove(
 }
 
 /// Lists a certificate by its time of issue under every authority that it is linked to.
-pub(super) fn index_by_time(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
+pub(super) fn index_by_time(
+    transaction: &mut Transaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
     if transaction.uses(Feature::DurableRevocation)? {
         for name in query::registration(transaction, &certificate.id)?.unwrap_or_default().authorities {
             transaction.mark(certificates::authority_key(certificate, Some(&name)));
@@ -95,7 +98,10 @@ fn unindex_by_time(
 /// Queues an external authority for linking.
 pub(super) fn queue(transaction: &mut Transaction<'_>, authority: &Authority) -> Result<(), ReadError> {
     let Authority { tenant, name, sealed_key, status, .. } = authority;
-    if sealed_key.is_none() && status.state != State::Deleted && transaction.uses(Feature::DurableRevocation)? {
+    if sealed_key.is_none()
+        && status.state != State::Deleted
+        && transaction.uses(Feature::DurableRevocation)?
+    {
         transaction.put(keys::linking(tenant, name), &(tenant, name));
     }
     Ok(())

@@ -188,7 +188,9 @@ fn carry_out(transaction: &mut Transaction<'_>, operation: &Operation) -> Result
         Operation::Repair {} => repair::step(transaction),
         Operation::FinishLinking { tenant, authority } => Ok(links::finish(transaction, tenant, authority)),
         Operation::RevokeSerial { serial, comment } => serials::revoke(transaction, serial, comment),
-        Operation::RestoreCertificate { certificate, issued } => restore::certificate(transaction, certificate, *issued),
+        Operation::RestoreCertificate { certificate, issued } => {
+            restore::certificate(transaction, certificate, *issued)
+        }
         Operation::UseFeature { .. } => Ok(Done::default()),
     }
 }

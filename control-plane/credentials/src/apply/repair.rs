@@ -70,7 +70,11 @@ fn visit(
     Ok(None)
 }
 
-fn audit_entry(transaction: &mut Transaction<'_>, repair: &mut Repair, entry: &AuditEntry) -> Result<(), ReadError> {
+fn audit_entry(
+    transaction: &mut Transaction<'_>,
+    repair: &mut Repair,
+    entry: &AuditEntry,
+) -> Result<(), ReadError> {
     repair.was_restored |= entry.action == "restore";
     if entry.record.is_some() {
         return Ok(());
@@ -85,8 +89,9 @@ fn audit_entry(transaction: &mut Transaction<'_>, repair: &mut Repair, entry: &A
     }
     // Refused entries count too: a selector that missed every certificate was refused.
     if repair.was_restored
-        && let Some(Selector::Authority { tenant, .. } | Selector::IssuedBefore { tenant, authority: Some(_), .. }) =
-            replay::denied_in_prose(entry)
+        && let Some(
+            Selector::Authority { tenant, .. } | Selector::IssuedBefore { tenant, authority: Some(_), .. },
+        ) = replay::denied_in_prose(entry)
     {
         repair.suspect_tenants.insert(tenant);
     }
@@ -100,7 +105,11 @@ fn authority(transaction: &mut Transaction<'_>, authority: &Authority) -> Result
     links::queue(transaction, authority)
 }
 
-fn certificate(transaction: &mut Transaction<'_>, repair: &Repair, certificate: Certificate) -> Result<(), ReadError> {
+fn certificate(
+    transaction: &mut Transaction<'_>,
+    repair: &Repair,
+    certificate: Certificate,
+) -> Result<(), ReadError> {
     let device = query::device_status(transaction, &certificate.tenant, &certificate.device)?;
     certificates::deny(transaction, &certificate, device)?;
     if certificate.status.state == State::Deleted {

@@ -84,7 +84,11 @@ pub(super) fn recall(
 }
 
 /// Adds a certificate that was issued or registered after the backup, from the record of its audit entry.
-pub(super) fn certificate(transaction: &mut Transaction<'_>, new: &NewCertificate, issued: Millis) -> Result<Done, Error> {
+pub(super) fn certificate(
+    transaction: &mut Transaction<'_>,
+    new: &NewCertificate,
+    issued: Millis,
+) -> Result<Done, Error> {
     expect_restored(transaction)?;
     certificates::check_fields(new)?;
     certificates::restore(transaction, new, first_use::status(new), issued)

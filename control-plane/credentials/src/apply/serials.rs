@@ -35,6 +35,11 @@ pub(super) fn revoke(
     transaction.changes.push(Change::SerialRevoked(revoked.clone()));
     let done = Done::one();
     let detail = transitions::detail(Transition::Revoke(revoked.reason), &done, comment);
-    transaction.entries.push(Draft { subject, after: State::Revoked.to_string(), detail, ..Draft::default() });
+    transaction.entries.push(Draft {
+        subject,
+        after: State::Revoked.to_string(),
+        detail,
+        ..Draft::default()
+    });
     Ok(done)
 }

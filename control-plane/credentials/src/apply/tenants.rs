@@ -5,7 +5,8 @@ use crate::features::Feature;
 use crate::ids::Fingerprint;
 use crate::keys;
 use crate::limits::{
-    AUTHORITIES_PER_TENANT_MAX, AUTHORITIES_WITH_DELETED_MAX, CERTIFICATE_BYTES_MAX, LABELS_PER_DEVICE_MAX, SEALED_BYTES_MAX, TENANTS_MAX,
+    AUTHORITIES_PER_TENANT_MAX, AUTHORITIES_WITH_DELETED_MAX, CERTIFICATE_BYTES_MAX, LABELS_PER_DEVICE_MAX,
+    SEALED_BYTES_MAX, TENANTS_MAX,
 };
 use crate::names::{AuthorityName, DeviceName, Labels, TenantName};
 use crate::outcome::{Error, Refusal};
@@ -44,7 +45,8 @@ pub(super) fn create_authority(
 ) -> Result<Done, Error> {
     check_authority(transaction, authority)?;
     let Authority { tenant, name, fingerprint, .. } = authority;
-    let authority = Authority { status: Status::ACTIVE, created: transaction.time, changed: None, ..authority.clone() };
+    let authority =
+        Authority { status: Status::ACTIVE, created: transaction.time, changed: None, ..authority.clone() };
     transaction.put(keys::authority(tenant, name), &authority);
     transaction.put(keys::authority_fingerprint(fingerprint), &(tenant, name));
     transaction.count(|counts| counts.authorities += 1)?;

@@ -147,7 +147,11 @@ fn change_device(
 }
 
 /// What follows for the denied set from a credential and its device.
-pub(super) fn deny(transaction: &mut Transaction<'_>, credential: &Held, device: Status) -> Result<bool, ReadError> {
+pub(super) fn deny(
+    transaction: &mut Transaction<'_>,
+    credential: &Held,
+    device: Status,
+) -> Result<bool, ReadError> {
     match credential {
         Held::Certificate(certificate) => certificates::deny(transaction, certificate, device),
         Held::Password(password) => passwords::deny(transaction, password, device),
@@ -193,7 +197,10 @@ fn change_credentials(
                 return Err(illegal(&short(&credential), error).into());
             }
             Err(_) => done.unchanged += 1,
-            Ok(_) if transition == Transition::Reactivate && query::stays_suspended(transaction, &credential)? => {
+            Ok(_)
+                if transition == Transition::Reactivate
+                    && query::stays_suspended(transaction, &credential)? =>
+            {
                 done.unchanged += 1;
             }
             Ok(status) => {

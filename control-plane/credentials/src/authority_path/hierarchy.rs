@@ -104,7 +104,11 @@ impl Hierarchy {
         chain: Option<&Chain>,
     ) -> Option<PathDenial> {
         let denied = |name: &AuthorityName, state: State| {
-            state.is_denied().then(|| PathDenial::Authority { tenant: tenant.clone(), name: name.clone(), state })
+            state.is_denied().then(|| PathDenial::Authority {
+                tenant: tenant.clone(),
+                name: name.clone(),
+                state,
+            })
         };
         let Some(chain) = chain else {
             return denied(issuer?, self.authority(issuer?).map_or(State::Deleted, |issuer| issuer.state));
@@ -121,7 +125,8 @@ impl Hierarchy {
                 *state != State::Deleted || (was_below() && !self.is_trusted_again(node))
             });
             let authorities = in_force.filter_map(|node| denied(&node.authority.name, node.authority.state));
-            let serials = walk.certificates.iter().filter_map(|on_path| self.serial_denial(chain, on_path, matching));
+            let serials =
+                walk.certificates.iter().filter_map(|on_path| self.serial_denial(chain, on_path, matching));
             // The first of the worst.
             authorities.chain(serials).min_by_key(|denial| std::cmp::Reverse(denial.state()))
         };
@@ -131,13 +136,22 @@ impl Hierarchy {
     }
 
     /// The authorities on the path of a certificate that are not deleted, starting with `issuer`.
-    pub(crate) fn path<'a>(&'a self, issuer: Option<&AuthorityName>, chain: &'a Chain) -> Vec<&'a AuthorityView> {
+    pub(crate) fn path<'a>(
+        &'a self,
+        issuer: Option<&AuthorityName>,
+        chain: &'a Chain,
+    ) -> Vec<&'a AuthorityView> {
         let found = self.walk(issuer, chain, Matching::Signature).authorities.into_iter();
         found.map(|node| &node.authority).filter(|authority| authority.state != State::Deleted).collect()
     }
 
     /// Whether a certificate on the path has this issuer and serial number.
-    pub(crate) fn has_on_path(&self, issuer: Option<&AuthorityName>, chain: &Chain, serial: &RevokedSerial) -> bool {
+    pub(crate) fn has_on_path(
+        &self,
+        issuer: Option<&AuthorityName>,
+        chain: &Chain,
+        serial: &RevokedSerial,
+    ) -> bool {
         let name = Fingerprint::of(&serial.issuer);
         [Matching::Name, Matching::Signature].into_iter().all(|matching| {
             self.walk(issuer, chain, matching).certificates.iter().any(|certificate| {
@@ -148,8 +162,14 @@ impl Hierarchy {
         })
     }
 
-    fn walk<'a>(&'a self, issuer: Option<&AuthorityName>, chain: &'a Chain, matching: Matching) -> Walk<'a, 'a> {
-        let named = |subject| self.nodes.iter().map(Arc::as_ref).filter(move |node| node.subject() == Some(&subject));
+    fn walk<'a>(
+        &'a self,
+        issuer: Option<&AuthorityName>,
+        chain: &'a Chain,
+        matching: Matching,
+    ) -> Walk<'a, 'a> {
+        let named =
+            |subject| self.nodes.iter().map(Arc::as_ref).filter(move |node| node.subject() == Some(&subject));
         let mut walk = Walk::from_leaf(chain.leaf.as_deref());
         let linked = issuer.into_iter().chain(&chain.authorities).filter_map(|name| self.node(name));
         linked.for_each(|node| walk.add_authority(node));
@@ -163,14 +183,27 @@ impl Hierarchy {
         walk.ascend(named, Vec::new(), matching)
     }
 
-    fn serial_denial(&self, chain: &Chain, certificate: &PathCertificate, matching: Matching) -> Option<PathDenial> {
+    fn serial_denial(
+        &self,
+        chain: &Chain,
+        certificate: &PathCertificate,
+        matching: Matching,
+    ) -> Option<PathDenial> {
         if self.serials.is_empty() {
             return None;
         }
         let key = (certificate.outline.issuer, certificate.outline.serial.clone()?);
-        let revoked = self.serials.get(&key)?.values().find(|revoked| has_issuer_key(certificate, revoked, matching))?;
+        let revoked = self
+            .serials
+            .get(&key)?
+            .values()
+            .find(|revoked| has_issuer_key(certificate, revoked, matching))?;
         let is_leaf = chain.leaf.as_deref() == Some(certificate);
-        Some(if is_leaf { PathDenial::Serial(revoked.clone()) } else { PathDenial::IssuerSerial(revoked.clone()) })
+        Some(if is_leaf {
+            PathDenial::Serial(revoked.clone())
+        } else {
+            PathDenial::IssuerSerial(revoked.clone())
+        })
     }
 
     /// Whether an authority that is not deleted has the name and key of a deleted one, and so takes its place.
@@ -182,7 +215,8 @@ impl Hierarchy {
     /// Whether something is denied without the certificates below it being in the denied set.
     fn has_unlisted_denial(&self) -> bool {
         let mut authorities = self.nodes.iter().map(|node| &node.authority);
-        !self.serials.is_empty() || authorities.any(|one| !one.signs && one.state.is_denied() && one.changed.is_some())
+        !self.serials.is_empty()
+            || authorities.any(|one| !one.signs && one.state.is_denied() && one.changed.is_some())
     }
 
     fn node(&self, name: &AuthorityName) -> Option<&AuthorityNode> {

@@ -45,10 +45,12 @@ impl AuthorityIndex {
         tenant: Option<&TenantName>,
     ) -> Walk<'a, 'node> {
         let named = |subject| {
-            let nodes = self.by_subject.get(&subject).into_iter().flatten().map(|position| &self.nodes[*position]);
+            let nodes =
+                self.by_subject.get(&subject).into_iter().flatten().map(|position| &self.nodes[*position]);
             nodes.filter(move |node| tenant.is_none_or(|tenant| node.authority.tenant == *tenant))
         };
-        let mut walk = Walk::from_leaf(Some(leaf)).ascend(named, offered.iter().collect(), Matching::Signature);
+        let mut walk =
+            Walk::from_leaf(Some(leaf)).ascend(named, offered.iter().collect(), Matching::Signature);
         walk.authorities.retain(|node| node.authority.state != State::Deleted);
         walk
     }

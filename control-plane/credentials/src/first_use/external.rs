@@ -75,7 +75,8 @@ impl ExternalAuthorities {
     /// All that signed a certificate, or one above it, the nearest first.
     fn above(&self, newcomer: &Newcomer) -> Vec<&AuthorityView> {
         let Some(leaf) = PathCertificate::new(&newcomer.leaf) else { return Vec::new() };
-        let offered: Vec<_> = newcomer.intermediates.iter().filter_map(|der| PathCertificate::new(der)).collect();
+        let offered: Vec<_> =
+            newcomer.intermediates.iter().filter_map(|der| PathCertificate::new(der)).collect();
         self.0.above(&leaf, &offered, None).authorities.into_iter().map(|node| &node.authority).collect()
     }
 }

@@ -43,13 +43,19 @@ impl Broker {
 
     pub(super) fn sweep(&mut self, affected: &[Affected], now: Millis) -> Vec<Proof> {
         let is_cut = |_: &Proof, principal: &mut Principal| {
-            affected.iter().any(|one| one.concerns(principal)) && self.view.verdict(principal, now) != Verdict::Allow
+            affected.iter().any(|one| one.concerns(principal))
+                && self.view.verdict(principal, now) != Verdict::Allow
         };
         self.sessions.extract_if(.., is_cut).map(|(proof, _)| proof).collect()
     }
 
     /// The principal of a handshake. A certificate that an authority of the view issued needs no look-up.
-    pub(super) fn identify(&self, store: &MemoryStore, proof: Proof, row: Option<&Held>) -> Option<Principal> {
+    pub(super) fn identify(
+        &self,
+        store: &MemoryStore,
+        proof: Proof,
+        row: Option<&Held>,
+    ) -> Option<Principal> {
         if let Proof::Leaf(leaf) = proof
             && let Some(principal) = self.vouched(leaf)
         {
@@ -67,7 +73,8 @@ impl Broker {
     fn vouched(&self, leaf: usize) -> Option<Principal> {
         let leaf = &PKI.leaves[leaf];
         let issuer = PKI.cas[leaf.issuer?].parsed.fingerprint;
-        let issuer = self.view.authorities().find(|authority| authority.signs && authority.fingerprint == issuer)?;
+        let issuer =
+            self.view.authorities().find(|authority| authority.signs && authority.fingerprint == issuer)?;
         let credential = Credential::Certificate {
             fingerprint: leaf.parsed.fingerprint,
             twin: None,

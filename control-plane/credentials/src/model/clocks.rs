@@ -16,7 +16,8 @@ pub(super) struct ReplicaClocks {
 
 impl ReplicaClocks {
     pub(super) fn new() -> ReplicaClocks {
-        let estimates = std::array::from_fn(|_| ClusterTime::new(Clocks { wall: START, monotonic: START.0 }, None));
+        let estimates =
+            std::array::from_fn(|_| ClusterTime::new(Clocks { wall: START, monotonic: START.0 }, None));
         let mut clocks = ReplicaClocks { now: START, errors: [0; REPLICAS], estimates };
         clocks.exchange();
         clocks

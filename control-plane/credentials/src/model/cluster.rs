@@ -7,8 +7,8 @@ use crate::outcome::{Outcome, Refusal};
 use crate::plan::{self, LinkScan};
 use crate::query::{self, AuditHead};
 use crate::{
-    AuditEntry, Authority, Command, Event, Feature, Fingerprint, Millis, Node, NodeId, NodeKind, Operation, Revision,
-    SealedTicketKeys, Selector, TenantName, Transition, apply, replay,
+    AuditEntry, Authority, Command, Event, Feature, Fingerprint, Millis, Node, NodeId, NodeKind, Operation,
+    Revision, SealedTicketKeys, Selector, TenantName, Transition, apply, replay,
 };
 
 pub(super) const READS: &str = "rows in memory are readable";
@@ -39,7 +39,8 @@ pub(super) fn replica(number: u8) -> Node {
 impl Cluster {
     pub(super) fn commit(&mut self, operation: Operation) -> Result<Outcome, Refusal> {
         self.revision.0 += 1;
-        let command = Command::decode(&Command::new("model", self.time, operation).encode()).expect("it decodes");
+        let command =
+            Command::decode(&Command::new("model", self.time, operation).encode()).expect("it decodes");
         let applied = apply(&self.store, self.revision, &command).expect(READS);
         self.store.commit(&applied.writes);
         self.events.extend(applied.event);
@@ -79,7 +80,8 @@ impl Cluster {
 
     pub(super) fn write_links(&mut self, mut links: Vec<plan::Link>) -> bool {
         links.retain(|link| self.is_upgraded() || !link.is_overlap());
-        let refused = plan::link_operations(&links).into_iter().filter_map(|operation| self.commit(operation).err());
+        let refused =
+            plan::link_operations(&links).into_iter().filter_map(|operation| self.commit(operation).err());
         refused.count() == 0
     }
 
@@ -100,7 +102,8 @@ impl Cluster {
 
     /// Before the upgrade, a selector that could miss certificates waits for it.
     fn prepare(&mut self, selector: &Selector) {
-        let (Selector::Authority { tenant, name } | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
+        let (Selector::Authority { tenant, name }
+        | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
         else {
             return;
         };
@@ -124,7 +127,8 @@ impl Cluster {
         let lost = std::mem::replace(&mut self.store, backup.store.clone());
         let (revision, time) = (backup.revision, backup.time);
         let (node, ticket_keys) = (replica(9), SealedTicketKeys(vec![4]));
-        self.commit(Operation::Restore { node, replicas: Vec::new(), ticket_keys, revision, time }).expect("it restores");
+        self.commit(Operation::Restore { node, replicas: Vec::new(), ticket_keys, revision, time })
+            .expect("it restores");
         while !query::is_migrated(&self.store).expect(READS) && self.upkeep() {}
         let mut until = query::restored(&self.store).expect(READS).expect("it was restored").replayed;
         while let Some(entry) = query::audit(&lost, until.number, 1).expect(READS).pop() {

@@ -2,7 +2,9 @@
 
 use std::sync::LazyLock;
 
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber, date_time_ymd,
+};
 
 use crate::ids::Millis;
 use crate::x509::{self, Parsed};
@@ -12,8 +14,15 @@ pub(super) const DAY: u64 = 86_400_000;
 pub(super) const START: Millis = Millis(1_767_225_600_000);
 
 /// Name and issuer of each CA. Two hierarchies use the same names. The last two CAs are the tenants' own.
-const CAS: [(&str, Option<usize>); 7] =
-    [("root", None), ("plant", Some(0)), ("line", Some(1)), ("root", None), ("plant", Some(3)), ("a", None), ("b", None)];
+const CAS: [(&str, Option<usize>); 7] = [
+    ("root", None),
+    ("plant", Some(0)),
+    ("line", Some(1)),
+    ("root", None),
+    ("plant", Some(3)),
+    ("a", None),
+    ("b", None),
+];
 /// The CAs before this one are external.
 pub(super) const FIRST_OWN_CA: usize = 5;
 /// The issuer of each leaf.

@@ -101,7 +101,11 @@ impl Reference {
             State::Deleted => authority.changed > owned.step && !self.is_trusted(owned.tenant, authority.ca),
             state => state.is_denied(),
         };
-        if self.authorities.iter().any(|one| one.tenant == owned.tenant && path.contains(&one.ca) && denies(one)) {
+        if self
+            .authorities
+            .iter()
+            .any(|one| one.tenant == owned.tenant && path.contains(&one.ca) && denies(one))
+        {
             return Some("an authority above it is denied");
         }
         let mut certificates = path.iter().map(|ca| &PKI.cas[*ca]).chain([&PKI.leaves[leaf]]);
@@ -117,18 +121,31 @@ impl Reference {
 
     /// The CAs above a leaf, as far as they came with it or were ever trusted, in one tenant or in any.
     pub(super) fn path(&self, leaf: usize, given: usize, tenant: Option<usize>) -> Vec<usize> {
-        let is_known = |ca| self.authorities.iter().any(|one| one.ca == ca && tenant.is_none_or(|own| own == one.tenant));
+        let is_known = |ca| {
+            self.authorities.iter().any(|one| one.ca == ca && tenant.is_none_or(|own| own == one.tenant))
+        };
         let above = PKI.above(leaf).into_iter().enumerate();
         above.take_while(|(height, ca)| *height < given || is_known(*ca)).map(|(_, ca)| ca).collect()
     }
 
     fn is_trusted(&self, tenant: usize, ca: usize) -> bool {
-        self.authorities.iter().any(|one| (one.tenant, one.ca) == (tenant, ca) && one.status.state != State::Deleted)
+        self.authorities
+            .iter()
+            .any(|one| (one.tenant, one.ca) == (tenant, ca) && one.status.state != State::Deleted)
     }
 
-    pub(super) fn add(&mut self, proof: Proof, (tenant, device): (usize, usize), given: usize, issued: Millis) {
+    pub(super) fn add(
+        &mut self,
+        proof: Proof,
+        (tenant, device): (usize, usize),
+        given: usize,
+        issued: Millis,
+    ) {
         self.devices.entry((tenant, device)).or_insert(Status::ACTIVE);
-        self.credentials.insert(proof, Owned { tenant, device, status: Status::INACTIVE, given, step: self.step, issued });
+        self.credentials.insert(
+            proof,
+            Owned { tenant, device, status: Status::INACTIVE, given, step: self.step, issued },
+        );
     }
 
     pub(super) fn transition(&mut self, target: Target, transition: Transition) {
@@ -143,8 +160,12 @@ impl Reference {
                 self.devices.get_mut(&(tenant, device)).into_iter().for_each(change);
             }
             _ => {
-                let selected: Vec<Proof> = self.credentials.keys().copied().filter(|one| self.selects(target, *one)).collect();
-                self.credentials.iter_mut().filter(|(one, _)| selected.contains(one)).for_each(|(_, one)| change(&mut one.status));
+                let selected: Vec<Proof> =
+                    self.credentials.keys().copied().filter(|one| self.selects(target, *one)).collect();
+                self.credentials
+                    .iter_mut()
+                    .filter(|(one, _)| selected.contains(one))
+                    .for_each(|(_, one)| change(&mut one.status));
             }
         }
         if let (Target::Device(tenant, device), Transition::Delete) = (target, transition) {
@@ -159,7 +180,9 @@ impl Reference {
             (Target::Device(tenant, device), _) => (owned.tenant, owned.device) == (tenant, device),
             (Target::Label(tenant), _) => owned.tenant == tenant && owned.device.is_multiple_of(2),
             (Target::IssuedBefore(tenant, authority, time), Proof::Leaf(leaf)) => {
-                let is_below = |index: usize| self.path(leaf, owned.given, Some(tenant)).contains(&self.authorities[index].ca);
+                let is_below = |index: usize| {
+                    self.path(leaf, owned.given, Some(tenant)).contains(&self.authorities[index].ca)
+                };
                 owned.tenant == tenant && owned.issued < time && authority.is_none_or(is_below)
             }
             (Target::Serial(like), Proof::Leaf(leaf)) => {
@@ -173,7 +196,9 @@ impl Reference {
     /// Notes the keys of the certificates that are revoked for compromise now.
     pub(super) fn note_compromised(&mut self) {
         let is_compromised = |status: &Status| status.reason == Some(RevocationReason::KeyCompromise);
-        for (proof, owned) in self.credentials.iter().filter(|(_, owned)| owned.status.state != State::Deleted) {
+        for (proof, owned) in
+            self.credentials.iter().filter(|(_, owned)| owned.status.state != State::Deleted)
+        {
             let device = self.devices.get(&(owned.tenant, owned.device));
             if let Proof::Leaf(leaf) = proof
                 && (is_compromised(&owned.status) || device.is_some_and(is_compromised))

@@ -55,7 +55,13 @@ fn labels(device: usize) -> Labels {
 
 impl World {
     pub(super) fn new(seed: u64, reverted: Option<Reverted>) -> World {
-        let cluster = Cluster { store: MemoryStore::new(), revision: Revision(0), time: START, events: Vec::new(), reverted };
+        let cluster = Cluster {
+            store: MemoryStore::new(),
+            revision: Revision(0),
+            time: START,
+            events: Vec::new(),
+            reverted,
+        };
         let mut world = World {
             random: Random(seed),
             clocks: ReplicaClocks::new(),
@@ -76,16 +82,25 @@ impl World {
     }
 
     fn initialize(&mut self) {
-        let cluster = crate::Cluster { name: "model".to_owned(), authority_der: vec![1], sealed_authority_key: vec![2] };
+        let cluster = crate::Cluster {
+            name: "model".to_owned(),
+            authority_der: vec![1],
+            sealed_authority_key: vec![2],
+        };
         let (role, fingerprint, not_after) = (Role::Administrator, Fingerprint([2; 32]), Millis(u64::MAX));
-        let administrator = Administrator { name: name("root", 0), role, fingerprint, not_after, tenant: None, shows: None };
+        let administrator =
+            Administrator { name: name("root", 0), role, fingerprint, not_after, tenant: None, shows: None };
         let (node, ticket_keys) = (replica(1), SealedTicketKeys(vec![3]));
-        self.cluster.commit(Operation::Initialize { cluster, node, administrator, ticket_keys }).expect("it initializes");
+        self.cluster
+            .commit(Operation::Initialize { cluster, node, administrator, ticket_keys })
+            .expect("it initializes");
         let (key, value) = ("client_certificate".to_owned(), Some("optional".to_owned()));
         self.cluster.commit(Operation::SetSetting { key, value, before: None }).expect("it is a setting");
         while self.is_exact && self.cluster.upkeep() {}
         for tenant in 0..TENANTS {
-            self.cluster.commit(Operation::CreateTenant { name: tenant_name(tenant) }).expect("it is created");
+            self.cluster
+                .commit(Operation::CreateTenant { name: tenant_name(tenant) })
+                .expect("it is created");
             self.trust(tenant, FIRST_OWN_CA + tenant, false);
         }
     }
@@ -132,15 +147,24 @@ impl World {
             not_after: made.parsed.not_after,
             created: START,
             sealed_key: (ca >= FIRST_OWN_CA).then(|| vec![4]),
-            first_use: has_first_use.then(|| FirstUse::new(false, Template::common_name(), [].into()).expect("a rule")),
+            first_use: has_first_use
+                .then(|| FirstUse::new(false, Template::common_name(), [].into()).expect("a rule")),
             changed: None,
         };
-        if plan::crosses_tenants(&self.cluster.store, &authority).expect(READS) && !self.is_cluster_administrator() {
+        if plan::crosses_tenants(&self.cluster.store, &authority).expect(READS)
+            && !self.is_cluster_administrator()
+        {
             return;
         }
         if self.cluster.commit(Operation::CreateAuthority { authority }).is_ok() {
             self.trace.push(format!("tenant {tenant} trusts CA {ca}, first use {has_first_use}"));
-            self.reference.authorities.push(Trusted { tenant, ca, has_first_use, status: Status::ACTIVE, changed: 0 });
+            self.reference.authorities.push(Trusted {
+                tenant,
+                ca,
+                has_first_use,
+                status: Status::ACTIVE,
+                changed: 0,
+            });
         }
     }
 
@@ -150,7 +174,11 @@ impl World {
 
     /// Creates a device with its labels, unless it exists.
     fn create_device(&mut self, (tenant, device): (usize, usize)) {
-        let create = Operation::CreateDevice { tenant: tenant_name(tenant), name: name("d", device), labels: labels(device) };
+        let create = Operation::CreateDevice {
+            tenant: tenant_name(tenant),
+            name: name("d", device),
+            labels: labels(device),
+        };
         if self.cluster.commit(create).is_ok() {
             self.reference.devices.insert((tenant, device), Status::ACTIVE);
         }
@@ -186,15 +214,22 @@ impl World {
                 return Ok(());
             }
             self.create_device((tenant, device));
-            let new = NewCertificate { authority: Some(name("a", tenant)), ..self.new_certificate(leaf, (tenant, device)) };
+            let new = NewCertificate {
+                authority: Some(name("a", tenant)),
+                ..self.new_certificate(leaf, (tenant, device))
+            };
             return self.commit_certificate(leaf, new, (tenant, device), 0);
         }
         if is_known.is_some_and(|known| known.status.state != State::Deleted) {
             return Ok(());
         }
         let given = self.random.below(3).min(PKI.above(leaf).len());
-        let Ok(placed) = plan::place(&self.cluster.store, &tenant_name(tenant), &PKI.leaves[leaf].der, &chain(leaf, given))
-        else {
+        let Ok(placed) = plan::place(
+            &self.cluster.store,
+            &tenant_name(tenant),
+            &PKI.leaves[leaf].der,
+            &chain(leaf, given),
+        ) else {
             return Ok(());
         };
         if !self.is_cluster_administrator() {
@@ -202,8 +237,12 @@ impl World {
                 return Ok(());
             }
             let path = self.reference.path(leaf, given, None);
-            let claims = |one: &Trusted| one.has_first_use && one.status.state != State::Deleted && path.contains(&one.ca);
-            if self.is_exact_or(Reverted::Overlaps) && self.reference.authorities.iter().any(|one| one.tenant != tenant && claims(one)) {
+            let claims = |one: &Trusted| {
+                one.has_first_use && one.status.state != State::Deleted && path.contains(&one.ca)
+            };
+            if self.is_exact_or(Reverted::Overlaps)
+                && self.reference.authorities.iter().any(|one| one.tenant != tenant && claims(one))
+            {
                 return Err(format!("leaf {leaf} was taken from another tenant"));
             }
         }
@@ -223,7 +262,9 @@ impl World {
         let newcomer = Newcomer { leaf: PKI.leaves[leaf].der.clone(), intermediates: chain(leaf, given) };
         let authorities = query::external_authorities(&self.cluster.store).expect(READS);
         let Ok(by) = authorities.taker(&newcomer, self.cluster.time) else { return Ok(()) };
-        let Ok(placed) = plan::place(&self.cluster.store, &by.tenant, &newcomer.leaf, &newcomer.intermediates) else {
+        let Ok(placed) =
+            plan::place(&self.cluster.store, &by.tenant, &newcomer.leaf, &newcomer.intermediates)
+        else {
             return Ok(());
         };
         let was_known = self.reference.credentials.contains_key(&Proof::Leaf(leaf));
@@ -231,16 +272,27 @@ impl World {
             return Ok(());
         }
         // The audit text of earlier releases lacks the labels of such devices.
-        let owner = (usize::from(by.tenant == tenant_name(1)), DEVICES + 1 + 2 * leaf - usize::from(self.is_exact));
+        let owner =
+            (usize::from(by.tenant == tenant_name(1)), DEVICES + 1 + 2 * leaf - usize::from(self.is_exact));
         let taken = Some(Taken { needs_approval: false, labels: labels(owner.1), twin: None });
         let (authority, registration) = (placed.authority, Some(placed.registration));
         let new = NewCertificate { authority, registration, taken, ..self.new_certificate(leaf, owner) };
         self.commit_certificate(leaf, new, owner, given)?;
-        let is_new = self.reference.credentials.get(&Proof::Leaf(leaf)).is_some_and(|one| one.step == self.reference.step);
+        let is_new = self
+            .reference
+            .credentials
+            .get(&Proof::Leaf(leaf))
+            .is_some_and(|one| one.step == self.reference.step);
         if was_known && is_new { Err(format!("leaf {leaf} came back by first use")) } else { Ok(()) }
     }
 
-    fn commit_certificate(&mut self, leaf: usize, new: NewCertificate, owner: (usize, usize), given: usize) -> Checked {
+    fn commit_certificate(
+        &mut self,
+        leaf: usize,
+        new: NewCertificate,
+        owner: (usize, usize),
+        given: usize,
+    ) -> Checked {
         let id = new.id;
         if self.cluster.commit(Operation::AddCertificate { certificate: Box::new(new) }).is_err() {
             return Ok(());
@@ -261,27 +313,50 @@ impl World {
         self.create_device(owner);
         let (tenant, device) = (tenant_name(owner.0), name("d", owner.1));
         let (proof, operation) = if self.random.one_in(2) {
-            let token = NewToken { fingerprint: token_fingerprint(number), tenant, device, not_after: Some(TOKEN_END) };
+            let token = NewToken {
+                fingerprint: token_fingerprint(number),
+                tenant,
+                device,
+                not_after: Some(TOKEN_END),
+            };
             (Proof::Token(number), Operation::AddToken { token: Box::new(token) })
         } else {
             let salt = (self.reference.step as u64).to_be_bytes().to_vec();
             let verifier = Verifier::new(salt, 4_096, [1; 32], [2; 32]).expect("it is in range");
-            let password = NewPassword { tenant, username: name("u", number), device, verifier, client_id: None, as_token: None };
+            let password = NewPassword {
+                tenant,
+                username: name("u", number),
+                device,
+                verifier,
+                client_id: None,
+                as_token: None,
+            };
             (Proof::Password(number), Operation::SetPassword { password: Box::new(password) })
         };
         if self.cluster.commit(operation).is_ok() {
             self.trace.push(format!("{proof:?} is set"));
             // A new password does not end a suspension.
-            let suspension = self.reference.credentials.get(&proof).map(|old| old.status).filter(|old| old.state == State::Suspended);
+            let suspension = self
+                .reference
+                .credentials
+                .get(&proof)
+                .map(|old| old.status)
+                .filter(|old| old.state == State::Suspended);
             self.reference.add(proof, owner, 0, self.cluster.time);
-            self.reference.credentials.entry(proof).and_modify(|new| new.status = suspension.unwrap_or(new.status));
+            self.reference
+                .credentials
+                .entry(proof)
+                .and_modify(|new| new.status = suspension.unwrap_or(new.status));
             self.broker.sessions.remove(&proof);
         }
     }
 
     fn transition(&mut self, tenant: usize) {
         let Some((target, selector)) = self.target(tenant) else { return };
-        let reason = self.random.pick(&[RevocationReason::Superseded, RevocationReason::KeyCompromise]).unwrap_or_default();
+        let reason = self
+            .random
+            .pick(&[RevocationReason::Superseded, RevocationReason::KeyCompromise])
+            .unwrap_or_default();
         let transition = match (self.random.below(10), target) {
             (0..3, _) => Transition::Suspend,
             (3..7, _) | (_, Target::Tenant(_)) => Transition::Reactivate,
@@ -291,11 +366,16 @@ impl World {
             _ => Transition::Delete,
         };
         // Reactivating a certificate that was suspended as a precaution is the operator's decision.
-        let lifts_precaution = !plan::incomplete_certificates(&self.cluster.store, None).expect(READS).is_empty();
+        let lifts_precaution =
+            !plan::incomplete_certificates(&self.cluster.store, None).expect(READS).is_empty();
         if transition == Transition::Reactivate && lifts_precaution {
             return;
         }
-        if self.cluster.change_state(Operation::Transition { selector, transition, comment: String::new() }).is_ok() {
+        if self
+            .cluster
+            .change_state(Operation::Transition { selector, transition, comment: String::new() })
+            .is_ok()
+        {
             self.trace.push(format!("{transition:?} {target:?}"));
             self.reference.transition(target, transition);
             self.reference.note_compromised();
@@ -309,17 +389,29 @@ impl World {
         let (named, device) = (tenant_name(tenant), self.random.below(DEVICES));
         Some(match self.random.below(16) {
             0 => (Target::Tenant(tenant), Selector::Tenant(named)),
-            1..6 => (Target::Authority(authority?), Selector::Authority { tenant: named, name: name("a", authority?) }),
-            6 => (Target::Device(tenant, device), Selector::Device { tenant: named, name: name("d", device) }),
-            7 => (Target::Label(tenant), Selector::Label { tenant: named, key: name("key", 0), value: name("value", 0) }),
+            1..6 => (
+                Target::Authority(authority?),
+                Selector::Authority { tenant: named, name: name("a", authority?) },
+            ),
+            6 => {
+                (Target::Device(tenant, device), Selector::Device { tenant: named, name: name("d", device) })
+            }
+            7 => (
+                Target::Label(tenant),
+                Selector::Label { tenant: named, key: name("key", 0), value: name("value", 0) },
+            ),
             8..11 => {
                 let time = self.clocks.now().minus(1_000 * self.random.below(30) as u64);
                 let index = authority.filter(|_| !self.random.one_in(4));
                 let authority = index.map(|index| name("a", index));
-                (Target::IssuedBefore(tenant, index, time), Selector::IssuedBefore { tenant: named, authority, time })
+                (
+                    Target::IssuedBefore(tenant, index, time),
+                    Selector::IssuedBefore { tenant: named, authority, time },
+                )
             }
             _ => {
-                let proof = self.random.pick(&self.reference.credentials.keys().copied().collect::<Vec<_>>())?;
+                let proof =
+                    self.random.pick(&self.reference.credentials.keys().copied().collect::<Vec<_>>())?;
                 self.one(proof)?
             }
         })
@@ -328,7 +420,10 @@ impl World {
     fn one(&mut self, proof: Proof) -> Option<(Target, Selector)> {
         let selector = match (self.row(proof)?, proof, self.random.below(3)) {
             (Held::Certificate(row), Proof::Leaf(leaf), 0) if self.is_exact => {
-                return Some((Target::Serial(leaf), Selector::Serial { issuer: Issuer::Der(row.issuer), serial: row.serial }));
+                return Some((
+                    Target::Serial(leaf),
+                    Selector::Serial { issuer: Issuer::Der(row.issuer), serial: row.serial },
+                ));
             }
             (Held::Certificate(row), _, 1) => Selector::Fingerprint(row.fingerprint),
             (Held::Certificate(row), ..) => Selector::Id(row.id),
@@ -341,15 +436,29 @@ impl World {
     fn revoke_serial(&mut self, tenant: usize) {
         let all: Vec<_> = PKI.cas.iter().chain(&PKI.leaves).collect();
         let made = all[self.random.below(all.len())];
-        let Some(issuer) = made.issuer.filter(|_| self.cluster.is_upgraded() && self.is_exact) else { return };
+        let Some(issuer) = made.issuer.filter(|_| self.cluster.is_upgraded() && self.is_exact) else {
+            return;
+        };
         let (ca, by_key) = (&PKI.cas[issuer], self.random.one_in(2));
         let (scope, name) = (tenant_name(tenant), Issuer::Text(ca.parsed.subject_text.clone()));
-        let found = plan::serial_issuers(&self.cluster.store, Some(&scope), &name, by_key.then_some(&ca.der[..]));
+        let found =
+            plan::serial_issuers(&self.cluster.store, Some(&scope), &name, by_key.then_some(&ca.der[..]));
         let Some(found) = found.expect(READS).pop() else { return };
         let (serial, reason) = (made.parsed.serial.clone(), RevocationReason::Unspecified);
-        let revoked = RevokedSerial { tenant: scope, issuer: found.name, serial: serial.clone(), issuer_key: found.key, reason };
-        if self.cluster.change_state(Operation::RevokeSerial { serial: revoked, comment: String::new() }).is_ok() {
-            self.trace.push(format!("tenant {tenant} revokes serial {serial} of CA {issuer}, by key {by_key}"));
+        let revoked = RevokedSerial {
+            tenant: scope,
+            issuer: found.name,
+            serial: serial.clone(),
+            issuer_key: found.key,
+            reason,
+        };
+        if self
+            .cluster
+            .change_state(Operation::RevokeSerial { serial: revoked, comment: String::new() })
+            .is_ok()
+        {
+            self.trace
+                .push(format!("tenant {tenant} revokes serial {serial} of CA {issuer}, by key {by_key}"));
             self.reference.serials.push(Revoked { tenant, issuer, by_key, serial });
         }
     }
@@ -376,7 +485,8 @@ impl World {
         self.cluster.restore(&self.backup.0);
         // Passwords and tokens that were set after the backup are lost.
         let is_lost = |proof: &Proof, step| !matches!(proof, Proof::Leaf(_)) && step > self.backup.1.step;
-        for (proof, _) in self.reference.credentials.extract_if(.., |proof, owned| is_lost(proof, owned.step)) {
+        for (proof, _) in self.reference.credentials.extract_if(.., |proof, owned| is_lost(proof, owned.step))
+        {
             self.broker.sessions.remove(&proof);
         }
         self.backup = (self.cluster.clone(), self.reference.clone());
@@ -388,10 +498,15 @@ impl World {
     fn row(&self, proof: Proof) -> Option<Held> {
         let store = &self.cluster.store;
         match proof {
-            Proof::Leaf(leaf) => query::held_by_fingerprint(store, &PKI.leaves[leaf].parsed.fingerprint).expect(READS),
-            Proof::Token(number) => query::held_by_fingerprint(store, &token_fingerprint(number)).expect(READS),
+            Proof::Leaf(leaf) => {
+                query::held_by_fingerprint(store, &PKI.leaves[leaf].parsed.fingerprint).expect(READS)
+            }
+            Proof::Token(number) => {
+                query::held_by_fingerprint(store, &token_fingerprint(number)).expect(READS)
+            }
             Proof::Password(number) => {
-                let password = query::password(store, &tenant_name(owner_of_secret(number).0), &name("u", number));
+                let password =
+                    query::password(store, &tenant_name(owner_of_secret(number).0), &name("u", number));
                 password.expect(READS).map(|password| Held::Password(Box::new(password)))
             }
         }
@@ -409,7 +524,9 @@ impl World {
     }
 
     fn check_cut(&self, cut: Vec<Proof>) -> Checked {
-        cut.into_iter().find(|proof| self.must_be_accepted(*proof)).map_or(Ok(()), |proof| Err(format!("{proof:?} was cut")))
+        cut.into_iter()
+            .find(|proof| self.must_be_accepted(*proof))
+            .map_or(Ok(()), |proof| Err(format!("{proof:?} was cut")))
     }
 
     fn check(&mut self) -> Checked {
@@ -432,16 +549,22 @@ impl World {
     fn check_credential(&mut self, proof: Proof) -> Checked {
         let (store, now, row) = (&self.cluster.store, self.clocks.now(), self.row(proof));
         let principal = self.broker.identify(store, proof, row.as_ref());
-        let is_accepted = |now| principal.as_ref().is_some_and(|one| self.broker.view.verdict(one, now) == Verdict::Allow);
+        let is_accepted =
+            |now| principal.as_ref().is_some_and(|one| self.broker.view.verdict(one, now) == Verdict::Allow);
         // Before the upgrade there is no horizon to correct a broker node's slow clock.
         let has_horizon = query::is_migrated(store).expect(READS) && self.cluster.reverted.is_none();
         if let Some(objection) = self.reference.objection(proof)
-            && (is_accepted(now) || (has_horizon && is_accepted(START)) || self.broker.sessions.contains_key(&proof))
+            && (is_accepted(now)
+                || (has_horizon && is_accepted(START))
+                || self.broker.sessions.contains_key(&proof))
         {
             return Err(format!("{proof:?} is accepted, although {objection}"));
         }
         if self.must_be_accepted(proof) && !is_accepted(now) {
-            return Err(format!("{proof:?} is rejected: {:?}", principal.map(|one| self.broker.view.verdict(&one, now))));
+            return Err(format!(
+                "{proof:?} is rejected: {:?}",
+                principal.map(|one| self.broker.view.verdict(&one, now))
+            ));
         }
         if let Some(row) = row.filter(|_| self.is_exact) {
             let mut admissions = Admissions::new(store).expect(READS);
@@ -450,7 +573,9 @@ impl World {
                 return Err(format!("`explain` and the handshake disagree about {proof:?}"));
             }
         }
-        if is_accepted(now) && let Some(principal) = principal {
+        if is_accepted(now)
+            && let Some(principal) = principal
+        {
             self.broker.sessions.entry(proof).or_insert(principal);
         }
         Ok(())

@@ -48,7 +48,8 @@ impl Link {
 
 /// The commands that write links, in the order given.
 pub fn link_operations(links: &[Link]) -> Vec<Operation> {
-    let by_authority = links.chunk_by(|one, next| (&one.tenant, &one.authority) == (&next.tenant, &next.authority));
+    let by_authority =
+        links.chunk_by(|one, next| (&one.tenant, &one.authority) == (&next.tenant, &next.authority));
     let batches = by_authority.flat_map(|links| links.chunks(LINK_MAX));
     let operation = |batch: &[Link]| Operation::LinkCertificates {
         tenant: batch[0].tenant.clone(),
@@ -60,11 +61,17 @@ pub fn link_operations(links: &[Link]) -> Vec<Operation> {
 
 /// The links that one certificate lacks.
 pub fn missing_links(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<Link>, ReadError> {
-    let Some(certificate) = query::row::<Certificate>(reader, &keys::certificate(id))? else { return Ok(Vec::new()) };
+    let Some(certificate) = query::row::<Certificate>(reader, &keys::certificate(id))? else {
+        return Ok(Vec::new());
+    };
     links_of(reader, &all_authorities(reader)?, &certificate)
 }
 
-fn links_of(reader: &dyn Reader, index: &AuthorityIndex, certificate: &Certificate) -> Result<Vec<Link>, ReadError> {
+fn links_of(
+    reader: &dyn Reader,
+    index: &AuthorityIndex,
+    certificate: &Certificate,
+) -> Result<Vec<Link>, ReadError> {
     let registration = query::registration(reader, &certificate.id)?;
     let is_issued_here = registration.is_none() && certificate.authority.is_some();
     if is_issued_here || certificate.status.state == State::Deleted {
@@ -81,7 +88,13 @@ fn links_of(reader: &dyn Reader, index: &AuthorityIndex, certificate: &Certifica
     for AuthorityView { tenant, name, .. } in own.into_iter().chain(foreign).map(|node| &node.authority) {
         if !is_linked(reader, certificate, tenant, name)? {
             let (tenant, authority, owner) = (tenant.clone(), name.clone(), certificate.tenant.clone());
-            links.push(Link { tenant, authority, certificate: certificate.id, fingerprint: certificate.fingerprint, owner });
+            links.push(Link {
+                tenant,
+                authority,
+                certificate: certificate.id,
+                fingerprint: certificate.fingerprint,
+                owner,
+            });
         }
     }
     Ok(links)
@@ -115,21 +128,33 @@ pub struct LinkScan {
 impl LinkScan {
     /// The authority need not be trusted yet.
     pub fn new(reader: &dyn Reader, authority: &Authority) -> Result<LinkScan, ReadError> {
-        let is_it = |other: &AuthorityView| (&other.tenant, &other.name) == (&authority.tenant, &authority.name);
+        let is_it =
+            |other: &AuthorityView| (&other.tenant, &other.name) == (&authority.tenant, &authority.name);
         let others = query::all_authorities(reader)?.into_iter().filter(|other| !is_it(other));
         let index = AuthorityIndex::new(others.chain([AuthorityView::from(authority)]));
         let mut searches = Vec::new();
         for node in index.nodes() {
             let Some(certificate) = &node.certificate else { continue };
-            let is_below = || index.above(certificate, &[], None).authorities.iter().any(|above| is_it(&above.authority));
+            let is_below = || {
+                index.above(certificate, &[], None).authorities.iter().any(|above| is_it(&above.authority))
+            };
             if (is_it(&node.authority) || (!certificate.outline().is_self_issued() && is_below()))
                 && let Ok(parsed) = x509::parse(certificate.der())
                 && !searches.iter().any(|(name, _)| *name == parsed.subject)
             {
-                searches.extend([(parsed.subject.clone(), IssuedBy::Companion), (parsed.subject, IssuedBy::Itself)]);
+                searches.extend([
+                    (parsed.subject.clone(), IssuedBy::Companion),
+                    (parsed.subject, IssuedBy::Itself),
+                ]);
             }
         }
-        Ok(LinkScan { tenant: authority.tenant.clone(), authority: authority.name.clone(), index, searches, token: None })
+        Ok(LinkScan {
+            tenant: authority.tenant.clone(),
+            authority: authority.name.clone(),
+            index,
+            searches,
+            token: None,
+        })
     }
 
     /// The missing links on the next page, to this authority and to others; `None` after the last page. A certificate can
@@ -167,7 +192,11 @@ impl LinkScan {
 
 /// Whether an authority, with `more` links, has more certificates than a cluster without
 /// [`Feature::DurableRevocation`](crate::Feature) can deny.
-pub fn exceeds_listed_denials(reader: &dyn Reader, authority: &Authority, more: usize) -> Result<bool, ReadError> {
+pub fn exceeds_listed_denials(
+    reader: &dyn Reader,
+    authority: &Authority,
+    more: usize,
+) -> Result<bool, ReadError> {
     let (from, to) = revoq_rows::prefix(keys::linked(&authority.tenant, &authority.name));
     Ok(reader.scan(&from, &to, LINKED_PER_AUTHORITY_MAX + 1)?.len() + more > LINKED_PER_AUTHORITY_MAX)
 }

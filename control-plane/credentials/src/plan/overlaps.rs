@@ -28,7 +28,8 @@ pub fn overlaps(reader: &dyn Reader, authority: &Authority) -> Result<(Vec<Overl
     let mut by_tenant: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let (mut token, mut count) = (None, 0);
     loop {
-        let page = query::indexed(reader, keys::overlaps(&authority.tenant, &authority.name), token.as_ref())?;
+        let page =
+            query::indexed(reader, keys::overlaps(&authority.tenant, &authority.name), token.as_ref())?;
         for certificate in page.items {
             if query::denied(reader, &certificate.fingerprint)?.is_none() {
                 by_tenant.entry(certificate.tenant).or_default().push(certificate.device);
@@ -60,15 +61,20 @@ pub fn crosses_tenants(reader: &dyn Reader, authority: &Authority) -> Result<boo
 
 fn is_related_to_foreign_authority(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
     let Some(new) = PathCertificate::new(&authority.der) else { return Ok(false) };
-    let index = AuthorityIndex::new(query::all_authorities(reader)?.into_iter().chain([AuthorityView::from(authority)]));
-    let is_foreign = |other: &AuthorityView| other.tenant != authority.tenant && other.state != State::Deleted;
+    let index = AuthorityIndex::new(
+        query::all_authorities(reader)?.into_iter().chain([AuthorityView::from(authority)]),
+    );
+    let is_foreign =
+        |other: &AuthorityView| other.tenant != authority.tenant && other.state != State::Deleted;
     let mut above = index.above(&new, &[], None).authorities.into_iter().map(|node| &node.authority);
     if above.any(|other| is_foreign(other) && other.first_use.is_some()) {
         return Ok(true);
     }
-    let mut foreign = index.nodes().iter().filter(|node| is_foreign(&node.authority)).flat_map(|node| &node.certificate);
+    let mut foreign =
+        index.nodes().iter().filter(|node| is_foreign(&node.authority)).flat_map(|node| &node.certificate);
     Ok(foreign.any(|other| {
-        let is_below = || index.above(other, &[], None).authorities.iter().any(|node| node.has_subject_of(&new));
+        let is_below =
+            || index.above(other, &[], None).authorities.iter().any(|node| node.has_subject_of(&new));
         other.has_subject_of(&new) || (!other.outline().is_self_issued() && is_below())
     }))
 }

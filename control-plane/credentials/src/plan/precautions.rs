@@ -22,7 +22,8 @@ pub fn precautions(reader: &dyn Reader, operation: &Operation) -> Result<Vec<Cer
         Operation::RevokeSerial { serial, .. } => {
             // If it is not the number of one of them, it may be that of an intermediate above any of them.
             let all = incomplete_certificates(reader, Some(&serial.tenant))?;
-            let (same, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.serial == serial.serial);
+            let (same, others): (Vec<_>, Vec<_>) =
+                all.into_iter().partition(|one| one.serial == serial.serial);
             if same.is_empty() { others } else { same }
         }
         _ => Vec::new(),
@@ -34,7 +35,10 @@ pub fn precautions(reader: &dyn Reader, operation: &Operation) -> Result<Vec<Cer
 }
 
 /// The certificates that were restored without their DER, in one tenant or in all.
-pub fn incomplete_certificates(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<Vec<Certificate>, ReadError> {
+pub fn incomplete_certificates(
+    reader: &dyn Reader,
+    tenant: Option<&TenantName>,
+) -> Result<Vec<Certificate>, ReadError> {
     all_indexed(reader, &tenant.map_or_else(|| keys::table(keys::INCOMPLETE), keys::incomplete))
 }
 
@@ -83,20 +87,31 @@ fn possibly_selected(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Cer
     })
 }
 
-fn not_filed_under(reader: &dyn Reader, tenant: &TenantName, name: &AuthorityName) -> Result<Vec<Certificate>, ReadError> {
+fn not_filed_under(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &AuthorityName,
+) -> Result<Vec<Certificate>, ReadError> {
     let all = incomplete_certificates(reader, Some(tenant))?.into_iter();
     Ok(all.filter(|certificate| certificate.authority.as_ref() != Some(name)).collect())
 }
 
 /// Incomplete certificates whose devices may have received this label on first use. The audit text does not have it.
-fn without_label(reader: &dyn Reader, tenant: &TenantName, key: &LabelKey) -> Result<Vec<Certificate>, ReadError> {
-    let rules = query::list_authorities(reader, tenant)?.into_iter().filter_map(|authority| authority.first_use);
+fn without_label(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    key: &LabelKey,
+) -> Result<Vec<Certificate>, ReadError> {
+    let rules =
+        query::list_authorities(reader, tenant)?.into_iter().filter_map(|authority| authority.first_use);
     if !rules.into_iter().any(|rule| rule.labels().contains_key(key)) {
         return Ok(Vec::new());
     }
     let mut found = Vec::new();
     for certificate in incomplete_certificates(reader, Some(tenant))? {
-        if query::device(reader, tenant, &certificate.device)?.is_none_or(|device| !device.labels.contains_key(key)) {
+        if query::device(reader, tenant, &certificate.device)?
+            .is_none_or(|device| !device.labels.contains_key(key))
+        {
             found.push(certificate);
         }
     }

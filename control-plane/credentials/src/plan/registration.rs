@@ -27,9 +27,15 @@ pub struct Placement {
 ///
 /// # Errors
 /// A refusal if the path is denied, or has an intermediate that may not sign certificates.
-pub fn place(reader: &dyn Reader, tenant: &TenantName, der: &[u8], given: &[Vec<u8>]) -> Result<Placement, Error> {
+pub fn place(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    der: &[u8],
+    given: &[Vec<u8>],
+) -> Result<Placement, Error> {
     let parsed = x509::parse(der).map_err(Refusal::from)?;
-    let leaf = PathCertificate::new(der).ok_or_else(|| Refusal::invalid("certificate", "DER", "give X.509"))?;
+    let leaf =
+        PathCertificate::new(der).ok_or_else(|| Refusal::invalid("certificate", "DER", "give X.509"))?;
     let distinct = given.iter().enumerate().filter(|(at, one)| *one != der && !given[..*at].contains(one));
     let offered: Vec<_> = distinct.filter_map(|(_, der)| PathCertificate::new(der)).collect();
     let index = all_authorities(reader)?;
@@ -49,25 +55,35 @@ pub fn place(reader: &dyn Reader, tenant: &TenantName, der: &[u8], given: &[Vec<
     registration.authorities = above.authorities.iter().map(|node| node.authority.name.clone()).collect();
     check_path(reader, tenant, query::chain(der, registration.clone()))?;
     let authority = (!registration.authorities.is_empty()).then(|| registration.authorities.remove(0));
-    let offered: Vec<_> = offered.into_iter().chain(known_intermediates(reader, tenant, &parsed.issuer)?).collect();
-    Ok(Placement { authority, registration, crosses_tenants: is_claimed_elsewhere(&index, tenant, &leaf, &offered) })
+    let offered: Vec<_> =
+        offered.into_iter().chain(known_intermediates(reader, tenant, &parsed.issuer)?).collect();
+    Ok(Placement {
+        authority,
+        registration,
+        crosses_tenants: is_claimed_elsewhere(&index, tenant, &leaf, &offered),
+    })
 }
 
 fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: Chain) -> Result<(), Error> {
     let mut admissions = Admissions::new(reader)?;
     admissions.load_tenant(tenant)?;
     let chain = Chain { registered: Revision(u64::MAX), ..chain };
-    let problem = match admissions.view().hierarchy(tenant).and_then(|all| all.denial(tenant, None, Some(&chain))) {
-        None => return Ok(()),
-        Some(PathDenial::Serial(revoked)) => format!("has the revoked {revoked}"),
-        Some(denial) => format!("was signed by {denial}, which is {}", denial.state()),
-    };
+    let problem =
+        match admissions.view().hierarchy(tenant).and_then(|all| all.denial(tenant, None, Some(&chain))) {
+            None => return Ok(()),
+            Some(PathDenial::Serial(revoked)) => format!("has the revoked {revoked}"),
+            Some(denial) => format!("was signed by {denial}, which is {}", denial.state()),
+        };
     Err(Refusal::precondition("this certificate", problem, "it would be rejected, so use another one").into())
 }
 
 /// The intermediates that came with another tenant's certificate of the same issuer. Without them, omitting an
 /// intermediate would hide whose certificate this is.
-fn known_intermediates(reader: &dyn Reader, tenant: &TenantName, issuer: &[u8]) -> Result<Vec<PathCertificate>, ReadError> {
+fn known_intermediates(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    issuer: &[u8],
+) -> Result<Vec<PathCertificate>, ReadError> {
     const SAMPLE: usize = 8;
     let mut known = Vec::new();
     for other in query::certificates_of_issuer(reader, issuer, IssuedBy::Itself, SAMPLE, None)?.items {

@@ -32,7 +32,11 @@ pub fn serial_issuers(
     certificate: Option<&[u8]>,
 ) -> Result<Vec<SerialIssuer>, ReadError> {
     let index = all_authorities(reader)?;
-    let counts = |authority: &&AuthorityView| !authority.signs && authority.state != State::Deleted && scope.is_none_or(|scope| authority.tenant == *scope);
+    let counts = |authority: &&AuthorityView| {
+        !authority.signs
+            && authority.state != State::Deleted
+            && scope.is_none_or(|scope| authority.tenant == *scope)
+    };
     let mut found: Vec<SerialIssuer> = match certificate {
         None => {
             let authorities = index.nodes().iter().map(|node| &node.authority).filter(counts);

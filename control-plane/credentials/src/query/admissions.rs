@@ -50,18 +50,33 @@ impl<'a> Admissions<'a> {
             Held::Password(_) => secret(SecretKind::Password, None),
             Held::Token(token) => secret(SecretKind::Token, token.not_after),
         };
-        Ok(Principal { tenant: tenant.clone(), device: Some(credential.device().clone()), credential: proof, secret })
+        Ok(Principal {
+            tenant: tenant.clone(),
+            device: Some(credential.device().clone()),
+            credential: proof,
+            secret,
+        })
     }
 
     /// The principal of a session that used a credential in a tenant. The credential's row may be gone.
-    pub fn session_owner(&mut self, tenant: &TenantName, fingerprint: &Fingerprint) -> Result<Principal, ReadError> {
+    pub fn session_owner(
+        &mut self,
+        tenant: &TenantName,
+        fingerprint: &Fingerprint,
+    ) -> Result<Principal, ReadError> {
         match held_by_fingerprint(self.reader, fingerprint)? {
             Some(credential) if credential.tenant() == tenant => self.principal(&credential),
             _ => {
                 self.load(tenant, fingerprint)?;
                 let (fingerprint, not_before, not_after) = (*fingerprint, Millis(0), Millis(u64::MAX));
-                let credential =
-                    Credential::Certificate { fingerprint, twin: None, authority: None, chain: None, not_before, not_after };
+                let credential = Credential::Certificate {
+                    fingerprint,
+                    twin: None,
+                    authority: None,
+                    chain: None,
+                    not_before,
+                    not_after,
+                };
                 Ok(Principal { tenant: tenant.clone(), device: None, credential, secret: None })
             }
         }
@@ -78,7 +93,14 @@ impl<'a> Admissions<'a> {
             }
         };
         let (fingerprint, not_before, not_after) = (*fingerprint, *not_before, *not_after);
-        Ok(Credential::Certificate { fingerprint, twin: None, authority: authority.clone(), chain, not_before, not_after })
+        Ok(Credential::Certificate {
+            fingerprint,
+            twin: None,
+            authority: authority.clone(),
+            chain,
+            not_before,
+            not_after,
+        })
     }
 
     fn load(&mut self, tenant: &TenantName, fingerprint: &Fingerprint) -> Result<(), ReadError> {
@@ -89,12 +111,16 @@ impl<'a> Admissions<'a> {
     }
 
     /// Loads a tenant with its authorities and revoked serial numbers.
-    pub(crate) fn load_tenant(&mut self, name: &TenantName) -> Result<(), ReadError> {
+    pub fn load_tenant(&mut self, name: &TenantName) -> Result<(), ReadError> {
         if !self.tenants.insert(name.clone()) {
             return Ok(());
         }
         let Some(tenant) = tenant(self.reader, name)? else { return Ok(()) };
-        self.view.change(&Change::Tenant { name: tenant.name, state: tenant.status.state, created: tenant.created });
+        self.view.change(&Change::Tenant {
+            name: tenant.name,
+            state: tenant.status.state,
+            created: tenant.created,
+        });
         for authority in rows::<Authority>(self.reader, keys::authorities(name), usize::MAX)? {
             self.view.change(&Change::Authority(AuthorityView::from(&authority)));
         }

@@ -150,7 +150,9 @@ pub fn awaits_approval(reader: &dyn Reader, certificate: &Certificate) -> Result
 pub(crate) fn stays_suspended(reader: &dyn Reader, credential: &Held) -> Result<bool, ReadError> {
     let Held::Certificate(certificate) = credential else { return Ok(false) };
     let incomplete = keys::with_id(keys::incomplete(&certificate.tenant), &certificate.id);
-    Ok(certificate.status.state == State::Suspended && reader.get(&incomplete)?.is_some() && restored(reader)?.is_some())
+    Ok(certificate.status.state == State::Suspended
+        && reader.get(&incomplete)?.is_some()
+        && restored(reader)?.is_some())
 }
 
 /// What a verdict on a certificate looks at.

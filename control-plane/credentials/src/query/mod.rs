@@ -39,9 +39,9 @@ use crate::state::{State, Status};
 pub use admissions::Admissions;
 pub(crate) use admissions::chain;
 pub use certificates::{
-    CertificateFilter, IssuedBy, Standing, awaits_approval,
-    certificate_by_fingerprint, certificate_by_id, certificates_by_serial, certificates_of_device,
-    certificates_of_issuer, effective, list_certificates, standing,
+    CertificateFilter, IssuedBy, Standing, awaits_approval, certificate_by_fingerprint, certificate_by_id,
+    certificates_by_serial, certificates_of_device, certificates_of_issuer, effective, list_certificates,
+    standing,
 };
 pub(crate) use certificates::{certificate_der, indexed, row_by_fingerprint, rows_of_index, stays_suspended};
 pub(crate) use kept_fences::oldest_kept_fences;
@@ -258,7 +258,11 @@ pub fn all_authorities(reader: &dyn Reader) -> Result<Vec<AuthorityView>, ReadEr
 }
 
 /// The status of a credential's device. If the device is deleted, so is the credential, and the status does not matter.
-pub(crate) fn device_status(reader: &dyn Reader, tenant: &TenantName, name: &DeviceName) -> Result<Status, ReadError> {
+pub(crate) fn device_status(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+    name: &DeviceName,
+) -> Result<Status, ReadError> {
     Ok(device(reader, tenant, name)?.map_or(Status::ACTIVE, |device| device.status))
 }
 

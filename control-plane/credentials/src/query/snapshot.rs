@@ -67,7 +67,9 @@ impl Table {
                 let change = Change::Tenant { name, state: status.state, created };
                 (status.state != State::Deleted).then_some(change)
             }
-            Table::Authorities => Some(Change::Authority(AuthorityView::from(&decode_row::<Authority>(key, bytes)?))),
+            Table::Authorities => {
+                Some(Change::Authority(AuthorityView::from(&decode_row::<Authority>(key, bytes)?)))
+            }
             Table::RevokedSerials => Some(Change::SerialRevoked(decode_row(key, bytes)?)),
             Table::Denied => Some(Change::Denied(decode_row(key, bytes)?)),
             Table::Policies => Some(Change::Policy(keys::tenant_of(key)?, decode_row(key, bytes)?)),

@@ -27,7 +27,8 @@ pub(crate) struct Repair {
 }
 
 pub(crate) fn repair(reader: &dyn Reader) -> Result<Repair, ReadError> {
-    let not_begun = || Repair { next: Some(Vec::new()), was_restored: false, suspect_tenants: BTreeSet::new() };
+    let not_begun =
+        || Repair { next: Some(Vec::new()), was_restored: false, suspect_tenants: BTreeSet::new() };
     Ok(row(reader, &keys::repair())?.unwrap_or_else(not_begun))
 }
 
@@ -48,9 +49,14 @@ pub(crate) fn horizon(reader: &dyn Reader) -> Result<Millis, ReadError> {
 }
 
 /// The first authority that is queued for linking, in one tenant or in all. It may have been deleted since.
-pub fn next_to_link(reader: &dyn Reader, tenant: Option<&TenantName>) -> Result<Option<Authority>, ReadError> {
+pub fn next_to_link(
+    reader: &dyn Reader,
+    tenant: Option<&TenantName>,
+) -> Result<Option<Authority>, ReadError> {
     let prefix = tenant.map_or_else(|| keys::table(keys::LINKING), keys::linking_in);
-    let Some((tenant, name)) = rows::<(TenantName, AuthorityName)>(reader, prefix, 1)?.pop() else { return Ok(None) };
+    let Some((tenant, name)) = rows::<(TenantName, AuthorityName)>(reader, prefix, 1)?.pop() else {
+        return Ok(None);
+    };
     row(reader, &keys::authority(&tenant, &name))
 }
 

@@ -73,8 +73,10 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
     match operation {
         // The previous password must not come back, and the new one is a secret.
         Operation::SetPassword { password } if replaces => {
-            let selector = Selector::Password { tenant: password.tenant.clone(), username: password.username.clone() };
-            let delete = Operation::Transition { selector, transition: Transition::Delete, comment: String::new() };
+            let selector =
+                Selector::Password { tenant: password.tenant.clone(), username: password.username.clone() };
+            let delete =
+                Operation::Transition { selector, transition: Transition::Delete, comment: String::new() };
             Some(revoq_rows::encode(&delete))
         }
         Operation::CreateAuthority { authority } if authority.sealed_key.is_some() => None,
@@ -88,8 +90,11 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
         | Operation::Transition { .. }
         | Operation::RevokeSerial { .. }
         | Operation::SetSetting { .. }
+        | Operation::WithholdPayloads { .. }
         | Operation::AddAdministrator { .. }
+        | Operation::AddAdministratorWithin { .. }
         | Operation::RemoveAdministrator { .. }
+        | Operation::RemoveAdministratorWithin { .. }
         | Operation::RemoveNode { .. } => Some(revoq_rows::encode(operation)),
         _ => None,
     }
@@ -99,10 +104,15 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
     let operation = revoq_rows::decode(record).ok().filter(|operation| agrees(entry, operation))?;
     let comment = COMMENT.to_owned();
     Some(match operation {
-        Operation::AddCertificate { certificate } => Operation::RestoreCertificate { certificate, issued: entry.time },
-        Operation::Transition { selector, transition, .. } => Operation::Transition { selector, transition, comment },
+        Operation::AddCertificate { certificate } => {
+            Operation::RestoreCertificate { certificate, issued: entry.time }
+        }
+        Operation::Transition { selector, transition, .. } => {
+            Operation::Transition { selector, transition, comment }
+        }
         Operation::RevokeSerial { serial, .. } => Operation::RevokeSerial { serial, comment },
         Operation::SetSetting { key, value, .. } => Operation::SetSetting { key, value, before: None },
+        Operation::WithholdPayloads { .. } => Operation::WithholdPayloads { before: None },
         other => other,
     })
 }
@@ -115,7 +125,8 @@ fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
             Some(Fingerprint::of(&certificate.der))
         }
         Operation::CreateAuthority { authority } => Some(Fingerprint::of(&authority.der)),
-        Operation::AddAdministrator { administrator } => Some(administrator.fingerprint),
+        Operation::AddAdministrator { administrator }
+        | Operation::AddAdministratorWithin { administrator } => Some(administrator.fingerprint),
         _ => None,
     };
     // The entry may name the subject more fully, or be cut at its limit.
@@ -125,7 +136,9 @@ fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
         Operation::AddCertificate { .. } | Operation::RestoreCertificate { .. } => {
             subject.split_once(" of device ").is_some_and(|(_, device)| entry.subject.ends_with(device))
         }
-        Operation::RemoveAdministrator { name } => entry.subject.ends_with(name.as_str()),
+        Operation::RemoveAdministrator { name } | Operation::RemoveAdministratorWithin { name, .. } => {
+            entry.subject.ends_with(name.as_str())
+        }
         Operation::RemoveNode { .. } => true,
         _ => is_cut || entry.subject.contains(&subject),
     };

@@ -31,7 +31,8 @@ impl Outline {
             subject: Fingerprint::of(certificate.subject().as_raw()),
             serial: Serial::from_bytes(certificate.raw_serial()).ok(),
             public_key: certificate.public_key().subject_public_key.data.as_ref().into(),
-            may_sign_certificates: usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign())),
+            may_sign_certificates: usage
+                .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign())),
         })
     }
 

@@ -23,7 +23,11 @@ pub fn verify_path(
     authority: &[u8],
     now: Millis,
 ) -> Result<(), String> {
-    let verify = if parse(leaf).is_ok_and(|leaf| leaf.version == 1) { version_1::verify_path } else { verify_version_3 };
+    let verify = if parse(leaf).is_ok_and(|leaf| leaf.version == 1) {
+        version_1::verify_path
+    } else {
+        verify_version_3
+    };
     let all: Vec<&[u8]> = intermediates.iter().map(Vec::as_slice).collect();
     // `webpki` ignores key usage, so it is offered only the certificates that may sign others.
     let mut signers = all.clone();
@@ -36,7 +40,12 @@ pub fn verify_path(
     })
 }
 
-fn verify_version_3(leaf: &[u8], intermediates: &[&[u8]], authority: &[u8], now: Millis) -> Result<(), String> {
+fn verify_version_3(
+    leaf: &[u8],
+    intermediates: &[&[u8]],
+    authority: &[u8],
+    now: Millis,
+) -> Result<(), String> {
     let [leaf, authority] = [leaf, authority].map(CertificateDer::from);
     let intermediates: Vec<_> = intermediates.iter().copied().map(CertificateDer::from).collect();
     let verify = || {

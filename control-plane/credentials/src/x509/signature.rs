@@ -44,5 +44,7 @@ pub fn is_signed_by(certificate: &[u8], signer: &[u8]) -> bool {
 pub(crate) fn is_signed_with(certificate: &[u8], key: &[u8]) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
     let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
-    ALGORITHMS.iter().any(|algorithm| UnparsedPublicKey::new(*algorithm, key).verify(signed, signature).is_ok())
+    ALGORITHMS
+        .iter()
+        .any(|algorithm| UnparsedPublicKey::new(*algorithm, key).verify(signed, signature).is_ok())
 }

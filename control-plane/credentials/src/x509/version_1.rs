@@ -41,7 +41,9 @@ fn is_signed_strongly(certificate: &X509Certificate<'_>, signer: &X509Certificat
     let key = &signer.public_key().subject_public_key.data;
     let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
     certificate.issuer().as_raw() == signer.subject().as_raw()
-        && ALL_VERIFICATION_ALGS.iter().any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok())
+        && ALL_VERIFICATION_ALGS
+            .iter()
+            .any(|algorithm| algorithm.verify_signature(key, signed, signature).is_ok())
 }
 
 /// `depth` is the number of intermediate certificates between this one and the leaf.

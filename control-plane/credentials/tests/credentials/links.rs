@@ -24,8 +24,7 @@ fn register(plane: &mut Plane, device: &str, number: u32, authorities: &[&str]) 
     let mut authorities = authorities.iter().map(|named| name(named));
     let new = certificate("default", device, number, None, plane.time);
     let authority = authorities.next();
-    let registration =
-        Some(Registration { authorities: authorities.collect(), ..Registration::default() });
+    let registration = Some(Registration { authorities: authorities.collect(), ..Registration::default() });
     let new = NewCertificate { authority, registration, ..new };
     plane.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("registers");
     new

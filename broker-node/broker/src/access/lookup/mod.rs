@@ -223,11 +223,10 @@ impl Found {
         match self {
             Found::Unknown | Found::NotTaken { .. } => KEPT_UNKNOWN_MS,
             // An upgraded replica gives a better answer.
-            Found::Registered(Principal { credential: Credential::Certificate { chain: Some(chain), .. }, .. })
-                if chain.is_partial =>
-            {
-                KEPT_UNKNOWN_MS
-            }
+            Found::Registered(Principal {
+                credential: Credential::Certificate { chain: Some(chain), .. },
+                ..
+            }) if chain.is_partial => KEPT_UNKNOWN_MS,
             _ => KEPT_MS,
         }
     }
@@ -296,9 +295,11 @@ fn read(fingerprint: Fingerprint, response: v1::LookUpResponse, shared: &Interme
                 "" => None,
                 name => Some(name.parse::<AuthorityName>().ok()?),
             };
-            let (not_before, not_after) = (Millis(certificate.not_before_ms), Millis(certificate.not_after_ms));
+            let (not_before, not_after) =
+                (Millis(certificate.not_before_ms), Millis(certificate.not_after_ms));
             let chain = Some(Arc::new(chain(&certificate.der, response.path, shared)?));
-            let credential = Credential::Certificate { fingerprint, twin: None, authority, chain, not_before, not_after };
+            let credential =
+                Credential::Certificate { fingerprint, twin: None, authority, chain, not_before, not_after };
             let device = Some(device);
             Some(Found::Registered(Principal { tenant, device, credential, secret: None }))
         }
@@ -351,7 +352,14 @@ mod tests {
         let (not_before, not_after) = (Millis(0), Millis(9));
         assert_eq!(
             principal.credential,
-            Credential::Certificate { fingerprint: ONE, twin: None, authority: None, chain, not_before, not_after }
+            Credential::Certificate {
+                fingerprint: ONE,
+                twin: None,
+                authority: None,
+                chain,
+                not_before,
+                not_after
+            }
         );
         assert_eq!(read(ONE, response(v1::State::Suspended)), Some(Found::Denied(State::Suspended)));
         assert_eq!(read(ONE, v1::LookUpResponse::default()), Some(Found::Unknown));

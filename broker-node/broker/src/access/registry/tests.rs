@@ -29,9 +29,14 @@ fn denied(fingerprint: Fingerprint) -> Change {
 fn new(fingerprint: Option<Fingerprint>) -> NewEntry {
     let credential = match fingerprint {
         None => Credential::Anonymous,
-        Some(fingerprint) => {
-            Credential::Certificate { fingerprint, twin: None, authority: None, chain: None, not_before: Millis(0), not_after: Millis(u64::MAX) }
-        }
+        Some(fingerprint) => Credential::Certificate {
+            fingerprint,
+            twin: None,
+            authority: None,
+            chain: None,
+            not_before: Millis(0),
+            not_after: Millis(u64::MAX),
+        },
     };
     NewEntry {
         principal: Principal { tenant: TenantName::default(), device: None, credential, secret: None },

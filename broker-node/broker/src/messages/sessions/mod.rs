@@ -202,7 +202,8 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use revoq_credentials::{
-        AuthorityName, Change, Credential, Denial, Millis, State, RevocationReason, Secret, SecretKind, TenantName,
+        AuthorityName, Change, Credential, Denial, Millis, RevocationReason, Secret, SecretKind, State,
+        TenantName,
     };
 
     use super::*;

@@ -87,7 +87,9 @@ async fn own_topics(
     make_services(app, &api, tenant).await?;
     let service = Attachment::Label(SERVICE.parse().expect("a label"), None);
     let services = Beside { policy: SERVICES.to_owned(), clients: Some((&service).into()) };
-    let change = apply(&api, arguments.name.wire(tenant), OWN_TOPICS_TEXT, Some(clients.clone()), Some(services)).await?;
+    let change =
+        apply(&api, arguments.name.wire(tenant), OWN_TOPICS_TEXT, Some(clients.clone()), Some(services))
+            .await?;
     let option = if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") };
     let text = format!(
         "policy {OWN_TOPICS} is for {} now; revision {}\n\

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use revoq_consensus::Group;
+use revoq_credentials::query::Admissions;
 use revoq_credentials::{AuthorityView, Change, Event, Fingerprint, TenantName, query};
-use revoq_rows::{ReadError, Reader};
+use revoq_rows::ReadError;
 use revoq_shard::Purge;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -89,6 +90,7 @@ async fn purge(event: &Event, chores: &mpsc::Sender<Chore>) -> bool {
             Change::Tenant { state, .. } | Change::Authority(AuthorityView { state, .. }) => {
                 is_wide |= state.ends_sessions(None);
             }
+            Change::SerialRevoked(_) => is_wide = true,
             _ => {}
         }
     }
@@ -142,9 +144,10 @@ async fn forget_tenants(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) ->
 fn ended(backing: &Backing) -> Result<(u64, Vec<Fingerprint>), Error> {
     let (state, sessions) = (backing.plane.stale_read()?, backing.group.reader()?);
     let (mut ended, mut failed) = (Vec::new(), Ok(()));
+    let mut admissions = Admissions::new(&state)?;
     revoq_shard::query::credentials(&sessions, |fingerprint, tenant| {
         let fingerprint = Fingerprint(fingerprint.0);
-        match has_ended(&state, &fingerprint, tenant) {
+        match has_ended(&mut admissions, &fingerprint, tenant) {
             Ok(true) if ended.last() != Some(&fingerprint) => ended.push(fingerprint),
             Ok(_) => {}
             Err(error) => failed = Err(error),
@@ -155,18 +158,13 @@ fn ended(backing: &Backing) -> Result<(u64, Vec<Fingerprint>), Error> {
     Ok((state.applied(), ended))
 }
 
-/// Whether a credential ends the sessions of a tenant that used it: for itself, or because its tenant or authority has
-/// ended.
-fn has_ended(state: &dyn Reader, fingerprint: &Fingerprint, tenant: &str) -> Result<bool, ReadError> {
-    let denial = query::denied(state, fingerprint)?;
-    if denial.is_some_and(|denial| denial.state.ends_sessions(denial.reason)) {
-        return Ok(true);
-    }
+/// Whether the sessions of a tenant that used a credential end.
+fn has_ended(
+    admissions: &mut Admissions<'_>,
+    fingerprint: &Fingerprint,
+    tenant: &str,
+) -> Result<bool, ReadError> {
     let Ok(tenant) = tenant.parse::<TenantName>() else { return Ok(false) };
-    if query::tenant(state, &tenant)?.is_none_or(|tenant| tenant.status.state.ends_sessions(None)) {
-        return Ok(true);
-    }
-    let Some(authority) = query::authority_of_sessions(state, fingerprint)? else { return Ok(false) };
-    let authority = query::authority(state, &tenant, &authority)?;
-    Ok(authority.is_none_or(|authority| authority.status.state.ends_sessions(None)))
+    let owner = admissions.session_owner(&tenant, fingerprint)?;
+    Ok(admissions.view().ends_session(&owner))
 }

@@ -30,6 +30,10 @@ pub(super) async fn enable(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -
     while backing.plane.messages.serving().is_err() {
         sleep(BOOTSTRAP_POLL).await;
     }
+    // The leader of the credential group decides when the upgrade is complete.
+    while !backing.plane.is_in_use(Feature::DurableRevocation) {
+        sleep(UPGRADE_POLL).await;
+    }
     for (rule, feature) in RULES {
         if query::is_enabled(&backing.group.reader()?, rule)? {
             continue;

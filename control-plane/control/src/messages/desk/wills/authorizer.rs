@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use revoq_credentials::policy::Value;
+use revoq_credentials::query::{self, Admissions};
 use revoq_credentials::will::{self, WillDenial};
 use revoq_credentials::{
-    AuthorityView, Certificate, Change, Credential, DeviceName, Fingerprint, Millis, Password, Policies,
-    Principal, Revision, Rules, Secret, SecretKind, Subject, TenantName, Token, Username, Verdict, View,
-    query,
+    Certificate, Credential, DeviceName, Fingerprint, Held, Millis, Password, Policies, Principal, Rules,
+    Subject, TenantName, Token, Username, Verdict,
 };
 use revoq_rows::{ReadError, Reader};
 use revoq_shard::query::{Author, PendingWill};
@@ -19,7 +19,8 @@ use crate::operations::Details;
 pub(super) struct Authorizer<'a> {
     state: &'a dyn Reader,
     now: Millis,
-    tenants: BTreeMap<TenantName, (View, Policies)>,
+    admissions: Admissions<'a>,
+    policies: BTreeMap<TenantName, Policies>,
 }
 
 /// The author of a will, as far as the credential state still knows it.
@@ -35,25 +36,25 @@ struct Client<'a> {
 }
 
 impl<'a> Authorizer<'a> {
-    pub(super) fn new(state: &'a dyn Reader, now: Millis) -> Authorizer<'a> {
-        Authorizer { state, now, tenants: BTreeMap::new() }
+    pub(super) fn new(state: &'a dyn Reader, now: Millis) -> Result<Authorizer<'a>, ReadError> {
+        Ok(Authorizer { state, now, admissions: Admissions::new(state)?, policies: BTreeMap::new() })
     }
 
     /// The inner result is the verdict.
     pub(super) fn authorize(&mut self, will: &PendingWill) -> Result<Result<(), WillDenial>, ReadError> {
         let Ok(tenant) = will.tenant.parse::<TenantName>() else { return Ok(Err(WillDenial::Undecidable)) };
         let state = self.state;
-        let (view, policies) = match self.tenants.entry(tenant.clone()) {
+        self.admissions.load_tenant(&tenant)?;
+        let policies = match self.policies.entry(tenant.clone()) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => {
-                new.insert((view_of(state, &tenant)?, query::policies_in_force(state, &tenant)?))
-            }
+            Entry::Vacant(new) => new.insert(query::policies_in_force(state, &tenant)?),
         };
         let client = will.author.as_ref().map(|author| Client::read(state, &tenant, author));
         let client = client.transpose()?.flatten();
-        let is_admitted = client.as_ref().map(|client| client.is_admitted(view, self.now));
+        let is_admitted =
+            client.as_ref().map(|client| client.is_admitted(&mut self.admissions, self.now)).transpose()?;
         let (topic, qos, retain) = (will.message.topic(), will.message.qos().into(), will.message.retain());
-        let checked = will::check(view, &tenant, topic, is_admitted);
+        let checked = will::check(self.admissions.view(), &tenant, topic, is_admitted);
         if checked.is_err() || !policies.are_in_force() {
             return Ok(checked);
         }
@@ -64,20 +65,6 @@ impl<'a> Authorizer<'a> {
             None => Err(WillDenial::Undecidable),
         })
     }
-}
-
-/// The settings, the tenant and its authorities.
-fn view_of(state: &dyn Reader, name: &TenantName) -> Result<View, ReadError> {
-    let settings = query::settings(state)?;
-    let settings = settings.iter().map(|(key, value)| Change::Setting { key: key.to_owned(), value });
-    let tenant = query::tenant(state, name)?.map(|tenant| Change::Tenant {
-        name: tenant.name,
-        state: tenant.status.state,
-        created: tenant.created,
-    });
-    let authorities = query::list_authorities(state, name)?;
-    let authorities = authorities.iter().map(|authority| Change::Authority(AuthorityView::from(authority)));
-    Ok(View::from_snapshot(Revision(0), settings.chain(tenant).chain(authorities)))
 }
 
 impl<'a> Client<'a> {
@@ -100,21 +87,21 @@ impl<'a> Client<'a> {
     }
 
     /// Whether a broker node would accept its credentials now.
-    fn is_admitted(&self, view: &View, now: Millis) -> bool {
-        let credential =
-            self.certificate.as_ref().map_or(Credential::Anonymous, |of| Credential::Certificate {
-                fingerprint: of.fingerprint,
-                twin: None,
-                authority: of.authority.clone(),
-                not_after: of.not_after,
-            });
-        let secret = |kind, fingerprint, not_after| Secret { kind, fingerprint, not_after };
-        let password = self.password.as_ref().map(|of| secret(SecretKind::Password, of.fingerprint, None));
-        let token = self.token.as_ref().map(|of| secret(SecretKind::Token, of.fingerprint, of.not_after));
+    fn is_admitted(&self, admissions: &mut Admissions<'_>, now: Millis) -> Result<bool, ReadError> {
         let (tenant, device) = (self.tenant.clone(), self.device.clone());
-        let principal = Principal { tenant, device, credential, secret: password.or(token) };
+        let mut principal = Principal { tenant, device, credential: Credential::Anonymous, secret: None };
+        if let Some(certificate) = self.certificate.clone() {
+            principal.credential =
+                admissions.principal(&Held::Certificate(Box::new(certificate)))?.credential;
+        }
+        let password = self.password.clone().map(|password| Held::Password(Box::new(password)));
+        if let Some(secret) =
+            password.or_else(|| self.token.clone().map(|token| Held::Token(Box::new(token))))
+        {
+            principal.secret = admissions.principal(&secret)?.secret;
+        }
         let is_deleted = principal.device.is_some() && principal.shown().next().is_none();
-        !self.is_denied && !is_deleted && view.verdict(&principal, now) == Verdict::Allow
+        Ok(!self.is_denied && !is_deleted && admissions.view().verdict(&principal, now) == Verdict::Allow)
     }
 
     /// `None`: its policies may depend on the labels of a device that is deleted. What a deleted credential said is unset, and

@@ -59,7 +59,7 @@ async fn decide(backing: &Backing, wills: Vec<PendingWill>) -> Result<Vec<WillDe
     let (state, now) = (backing.plane.read().await?, backing.plane.clock.now());
     let figures = backing.plane.counts().messages.clone();
     off_the_workers(move || {
-        let mut authorizer = Authorizer::new(&state, now);
+        let mut authorizer = Authorizer::new(&state, now)?;
         let verdicts = wills.iter().map(|will| authorizer.authorize(will)).collect::<Result<Vec<_>, _>>()?;
         let mut decisions = Vec::with_capacity(wills.len());
         for (will, verdict) in wills.iter().zip(verdicts) {

@@ -1,0 +1,56 @@
+//! Certificates of one tenant below an authority of another: who may create that, and who is told about it.
+
+use revoq_credentials::plan::{self, Overlap};
+use revoq_credentials::{Authority, Role, query};
+use revoq_rows::{ReadError, Reader};
+
+use super::warnings::some_of;
+use crate::access::{Permit, has_role};
+use crate::error::Error;
+
+/// Whether the caller may let tenants overlap.
+pub(super) fn may_cross_tenants(permit: Permit<'_>) -> bool {
+    permit.caller().bound_to().is_none() && has_role(permit.caller(), Role::Administrator)
+}
+
+/// The error for any other caller. It does not name the other tenant.
+pub(super) fn forbidden(what: &str) -> Error {
+    Error::Forbidden(format!(
+        "{what} is in use; only an administrator of the whole cluster can add it to this tenant"
+    ))
+}
+
+/// The warnings for a denial of an external authority. Only a cluster-wide call learns who is affected.
+pub(super) fn warnings(
+    reader: &dyn Reader,
+    permit: Permit<'_>,
+    authority: &Authority,
+) -> Result<Vec<String>, ReadError> {
+    let path = format!("{}/{}", authority.tenant, authority.name);
+    let (overlaps, is_all) = plan::overlaps(reader, authority)?;
+    let describe = |Overlap { tenant, devices }: &Overlap| {
+        let (at_least, count) = (if is_all { "" } else { "at least " }, devices.len());
+        format!(
+            "tenant {tenant} has {at_least}{count} working certificate(s) below authority {path} (devices {}), and a denial never \
+             crosses tenants: suspend or revoke them in that tenant",
+            some_of(devices.iter())
+        )
+    };
+    let mut warnings: Vec<String> = match permit.tenant() {
+        Some(_) if overlaps.is_empty() => Vec::new(),
+        Some(_) => vec![format!(
+            "certificates below authority {path} are in use outside its tenant and keep working: have a cluster administrator \
+             repeat this command without a tenant, with --dry-run, to list them"
+        )],
+        None => overlaps.iter().map(describe).collect(),
+    };
+    if query::is_in_use(reader, revoq_credentials::Feature::DurableRevocation)?
+        && !query::is_linked(reader, &authority.tenant)?
+    {
+        warnings.push(format!(
+            "this applies to every certificate below authority {path} in its tenant, but they are still being indexed: the count \
+             may be too low, and certificates in other tenants may be unreported"
+        ));
+    }
+    Ok(warnings)
+}

@@ -1,0 +1,54 @@
+//! Suspending the certificates that a denial may be meant for and cannot select; see [`plan::precautions`].
+
+use futures_util::future::try_join_all;
+use revoq_credentials::{Certificate, Operation, Refusal, Selector, Transition, plan};
+
+use super::Operations;
+use super::warnings::some_of;
+use crate::access::Permit;
+use crate::error::Error;
+
+/// Suspensions that share a commit.
+const AT_ONCE: usize = 64;
+
+/// Why such a certificate is suspended, and what to do.
+pub(super) const REMEDY: &str = "restored from an audit entry that does not name its issuer, so it may be affected and is \
+                                 suspended: register it again, then reactivate or revoke it";
+
+impl Operations {
+    /// Suspends them, and returns them.
+    pub(super) async fn take_precautions(
+        &self,
+        permit: Permit<'_>,
+        operation: &Operation,
+    ) -> Result<Vec<Certificate>, Error> {
+        let certificates = plan::precautions(&self.read(permit).await?, operation)?;
+        for batch in certificates.chunks(AT_ONCE) {
+            try_join_all(batch.iter().map(|certificate| self.suspend_as_precaution(permit, certificate)))
+                .await?;
+        }
+        Ok(certificates)
+    }
+
+    async fn suspend_as_precaution(
+        &self,
+        permit: Permit<'_>,
+        certificate: &Certificate,
+    ) -> Result<(), Error> {
+        let (selector, comment) =
+            (Selector::Id(certificate.id), "precaution: its issuer is unknown".to_owned());
+        match self
+            .change(permit, Operation::Transition { selector, transition: Transition::Suspend, comment })
+            .await
+        {
+            Ok(_) | Err(Error::Refused(Refusal::Illegal { .. } | Refusal::NotFound { .. })) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The warning that names their devices.
+pub(super) fn warning(certificates: &[Certificate]) -> Option<String> {
+    let devices = some_of(certificates.iter().map(|certificate| &certificate.device));
+    (!certificates.is_empty()).then(|| format!("a certificate of each of the devices {devices} was {REMEDY}"))
+}
