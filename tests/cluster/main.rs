@@ -19,6 +19,7 @@ mod keys;
 mod leaves;
 mod load;
 mod login;
+mod manual;
 mod mesh;
 mod multi_stream;
 mod naming;

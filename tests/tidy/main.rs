@@ -2,6 +2,7 @@
 
 mod conformance;
 mod edges;
+mod manual;
 mod modules;
 mod scripts;
 mod sources;

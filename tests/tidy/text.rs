@@ -1,7 +1,5 @@
 //! Documents: those that must be there, links inside them, and the two commands at the top of the README.
 
-use revoq_credentials::settings::definitions;
-
 use super::root;
 use super::sources::{read, tracked};
 
@@ -73,45 +71,4 @@ fn each_crate_stands_in_the_architecture_document() {
             folder.strip_prefix(root()).expect("tracked files are below the root").display().to_string();
         assert!(architecture.contains(&folder), "ARCHITECTURE.md does not mention {folder}");
     }
-}
-
-/// The pages for operators, as one text.
-fn manual() -> String {
-    let pages = root().join("docs");
-    let pages: Vec<String> =
-        tracked(&[".md"]).iter().filter(|path| path.starts_with(&pages)).map(|path| read(path)).collect();
-    pages.concat()
-}
-
-#[test]
-fn each_setting_stands_in_the_manual() {
-    let manual = manual();
-    let control = read(&root().join("control-plane/control/src/config/layers.rs"));
-    let listed = control.split_once("const KEYS").and_then(|(_, rest)| rest.split_once("];"));
-    let (listed, _) = listed.expect("the replica's keys are a list");
-    let mut keys: Vec<String> = revoq_broker::Config::keys().map(str::to_owned).collect();
-    keys.extend(quoted(listed).map(str::to_owned));
-    keys.extend(definitions().iter().map(|definition| definition.key.to_owned()));
-    keys.retain(|key| !manual.contains(&format!("`{key}`")));
-    assert!(keys.is_empty(), "no page under docs/ mentions {keys:?}");
-}
-
-/// Names of metrics, and names and values of their labels.
-#[test]
-fn each_metric_stands_in_the_manual() {
-    let manual = manual();
-    let sources = ["broker-node/broker/src/metrics.rs", "control-plane/control/src/metrics.rs"];
-    for source in sources.into_iter().chain(["control-plane/control/src/counts.rs"]) {
-        let text = read(&root().join(source));
-        let (text, _) = text.split_once("#[cfg(test)]").expect("the tests come last");
-        let is_name =
-            |word: &&str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_lowercase() || b == b'_');
-        let missing: Vec<&str> = quoted(text).filter(is_name).filter(|name| !manual.contains(name)).collect();
-        assert!(missing.is_empty(), "{source}: no page under docs/ mentions {missing:?}");
-    }
-}
-
-/// What stands between quotation marks.
-fn quoted(source: &str) -> impl Iterator<Item = &str> {
-    source.split('"').skip(1).step_by(2)
 }
