@@ -42,13 +42,15 @@ pub enum Feature {
     /// Administrators may show a token instead of a certificate, and let browsers in. What came of fences is kept. Requests may
     /// come again, and may depend on what a setting was.
     Access,
+    /// Session queries can name a client id within one tenant, and administrator names are unique per tenant.
+    TenantScope,
     /// The setting `message_access` can be `withhold`.
     WithheldPayloads,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 13] = [
+    pub const ALL: [Feature; 14] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -61,6 +63,7 @@ impl Feature {
         Feature::Drain,
         Feature::Restore,
         Feature::Access,
+        Feature::TenantScope,
         Feature::WithheldPayloads,
     ];
 
@@ -79,6 +82,7 @@ impl Feature {
             Feature::Drain => "drain",
             Feature::Restore => "restore",
             Feature::Access => "access",
+            Feature::TenantScope => "tenant-scope",
             Feature::WithheldPayloads => "withheld-payloads",
         }
     }
@@ -125,6 +129,9 @@ impl Operation {
             }
             Operation::AddAdministrator { administrator } => {
                 administrator.tenant.as_ref().map(|_| Feature::TenantAdministrators)
+            }
+            Operation::AddAdministratorWithin { .. } | Operation::RemoveAdministratorWithin { .. } => {
+                Some(Feature::TenantScope)
             }
             Operation::SetSetting { key, .. } => settings::feature(key),
             Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),
