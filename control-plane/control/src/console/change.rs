@@ -158,7 +158,8 @@ impl Change {
             comment: comment.trim().to_owned(),
             dry_run,
         };
-        Ok(ask(browser.caller_in(&self.tenant)?, message, |request| console.api.ensure_state(request)).await?)
+        Ok(ask(browser.caller_in(&self.tenant)?, message, |request| console.api.ensure_state(request))
+            .await?)
     }
 }
 

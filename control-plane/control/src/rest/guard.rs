@@ -19,7 +19,8 @@ use utoipa::IntoParams;
 use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::{OpenApi, RefOr};
 
-use super::Problem;
+use super::program::Program;
+use super::{Problem, Rest};
 
 const DRY_RUN: &str = "dry_run";
 const DRY_RUN_SPELLINGS: [&str; 3] = [DRY_RUN, "dry-run", "dryRun"];
@@ -72,14 +73,16 @@ impl DryRunRoutes {
 
 /// Refuses a mutating request with an unsupported, misspelled or misplaced dry run, or with a misspelled tenant.
 pub(super) async fn check(
-    State(routes): State<Arc<DryRunRoutes>>,
+    State((rest, routes)): State<(Rest, Arc<DryRunRoutes>)>,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     if request.method().is_safe() {
         return Ok(next.run(request).await);
     }
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
+    // No body is read for an unauthenticated caller.
+    Program::from_request_parts(&mut parts, &rest).await?;
     let is_supported = routes.contains(&parts);
     let remedy = if is_supported {
         "nothing changed; for a dry run, add `dry_run=true` to the query string"

@@ -97,6 +97,8 @@ pub(super) struct NewMessage {
     qos: u32,
     #[serde(default)]
     retain: bool,
+    /// Only checked: the query parameter `tenant` selects the tenant.
+    tenant: Option<String>,
 }
 
 impl NewMessage {
@@ -130,6 +132,9 @@ pub(super) async fn publish(
             IDEMPOTENCY_KEY,
             "leave it out: a message that is published again comes again",
         ));
+    }
+    if message.tenant.as_ref().is_some_and(|named| *named != tenant) {
+        return Err(Problem::wrong("tenant", "nothing was published; give the tenant in the query string"));
     }
     let payload = message.payload()?.into();
     let NewMessage { topic, qos, retain, .. } = message;

@@ -102,7 +102,7 @@ pub(crate) fn router(rest: Rest) -> Router {
     let document = Arc::new(document::complete(document));
     let described = move || async move { axum::Json(document) };
     router
-        .route_layer(middleware::from_fn_with_state(dry_run_routes, guard::check))
+        .route_layer(middleware::from_fn_with_state((rest.clone(), dry_run_routes), guard::check))
         .route("/api/v1/openapi.json", get(described))
         .method_not_allowed_fallback(async || {
             let text = "this address takes other methods; see /api/v1/openapi.json";

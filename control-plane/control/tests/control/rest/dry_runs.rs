@@ -62,6 +62,16 @@ async fn a_dry_run_of_a_setting_validates_the_value_and_keeps_the_old_one() -> R
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_in_the_body_of_a_message_is_not_ignored() -> Result<()> {
+    let replicas = Replicas::start_with(1, on_loopback).await?;
+    let program = Program::create(&replicas, "ci", v1::Role::Operator, "").await?;
+    let message = json!({"topic": "valve", "tenant": "acme"});
+    let (code, problem) = program.ask(0, "POST", "/api/v1/messages", Some(message)).await?;
+    ensure!(code == 400 && problem["field"] == "tenant", "{problem}");
+    Ok(())
+}
+
 /// Each mutating operation of the API description: method, a path, and whether it declares `dry_run`.
 fn mutating_routes(document: &Value) -> Result<Vec<(String, String, bool)>> {
     let mut routes = Vec::new();
