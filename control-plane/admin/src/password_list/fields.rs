@@ -24,8 +24,12 @@ pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     lines.filter(|line| !is_empty(line.text))
 }
 
-/// Spreadsheets write the separators of an empty row, and `sep=;` for their own use.
+/// Spreadsheets write the separators of an empty row, and `sep=;` for their own use. Text copied from Markdown has a code
+/// fence.
 fn is_empty(line: &str) -> bool {
+    if line.strip_prefix("```").is_some_and(|language| language.chars().all(char::is_alphabetic)) {
+        return true;
+    }
     let line = line.strip_prefix("sep=").unwrap_or(line);
     line.chars().all(|c| c.is_whitespace() || c == ',' || c == ';')
 }

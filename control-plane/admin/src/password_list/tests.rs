@@ -108,6 +108,8 @@ fn other_columns_are_ignored() {
     for (text, expected) in [
         ("Name;Password;Location;Serial\na;1;hall;7", &["a 1 a"][..]),
         ("id,name,username,password,device\n7,Main pump,a,1,pump", &["a 1 pump"]),
+        ("Location;Password;Name\nhall;1;a", &["a 1 a"]),
+        ("```csv\nname,password\na,1\n```\n", &["a 1 a"]),
         ("name,password,device\na,1,pump", &["a 1 pump"]),
         (",username,password\n0,a,1", &["a 1 a"]),
         ("#,username,password\n1,a,x\n2,b,y", &["a x a", "b y b"]),
@@ -123,7 +125,9 @@ fn other_columns_are_ignored() {
 #[test]
 fn a_flag_is_needed_only_for_an_ambiguous_first_row() {
     let with = |has_header| Options { has_header: Some(has_header), ..Options::default() };
-    for first in ["admin,password", "Standort,Passwort", "Login,Geheimwort", "gateway,secret"] {
+    for first in
+        ["admin,password", "Standort,Passwort", "Login,Geheimwort", "gateway,secret", "Column1,Column2"]
+    {
         let text = format!("{first}\na,1\n");
         assert!(read(&text).expect_err(first).ends_with("give --header or --no-header"), "{first}");
         assert_eq!(read_with(&text, &with(true)).expect(first), ["a 1 a"]);

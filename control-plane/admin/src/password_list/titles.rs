@@ -140,7 +140,8 @@ fn reading(fields: &[Cow<'_, str>], titles: &[Title], separator: char) -> Readin
     let has = |title| titles.contains(&title);
     let has_identity = titles.iter().any(|title| title.is_identity());
     // As in `alice,password,gateway`.
-    let has_login_order = *first == Title::Unknown && second.is_password() && !has(Title::Username);
+    let is_named = has(Title::Username) || (has(Title::Password) && (has(Title::Name) || has(Title::Device)));
+    let has_login_order = *first == Title::Unknown && second.is_password() && !is_named;
     let is_clear = has(Title::Password)
         || has(Title::Hash)
         || (has(Title::Secret) && separator != ':' && *first != Title::Identifier);
@@ -149,6 +150,10 @@ fn reading(fields: &[Cow<'_, str>], titles: &[Title], separator: char) -> Readin
     let has_password = fields.iter().zip(titles).any(is_plain);
     if has_identity && has_password && is_clear && !has_login_order {
         return Reading::Header;
+    }
+    // Spreadsheets and database tools number untitled columns.
+    if fields.iter().all(|field| field.to_lowercase().starts_with("column")) {
+        return Reading::Ambiguous;
     }
     if !is_words(first_field) || !is_words(second_field) {
         return Reading::Login;
