@@ -62,14 +62,8 @@ impl Node {
         let usage = Usage::new(metrics.limits.usage.clone());
         let proofs = Proofs::new(limits.lookups_cached_max, proof_threads());
         let access = Arc::new(Access::new(lookups, usage, proofs, metrics.cuts.clone()));
-        let epoch = ClusterEpoch::default();
-        let mesh = Arc::new(Mesh::new(
-            id,
-            shared_strategy,
-            limits.mesh_queue_bytes_max,
-            epoch.clone(),
-            metrics.clone(),
-        ));
+        let (epoch, queue_bytes_max) = (ClusterEpoch::default(), limits.mesh_queue_bytes_max);
+        let mesh = Arc::new(Mesh::new(id, shared_strategy, queue_bytes_max, epoch.clone(), metrics.clone()));
         let router = Router::new(
             &limits,
             session_config.clone(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use revoq_consensus::{Features, Group, Status, Store};
 use revoq_credentials::{NodeKind, Operation, Outcome, features, query};
 use revoq_proto::listen::again;
+use revoq_proto::client::Identity;
 use revoq_proto::secret::{ServerKey, Sharers};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
@@ -142,10 +143,7 @@ impl Replica {
         let identity = data.identity()?;
         let key_encryption_key = Arc::new(data.key_encryption_key()?);
         let metrics = Arc::new(Metrics::new());
-        let shared = shared_keys(config)?;
-        let mut tls = tls::server(&identity, shared)?;
-        tls.time_provider = Arc::new(clock.clone());
-        let tls = TlsAcceptor::from(Arc::new(tls));
+        let tls = acceptor(config, &identity, &clock)?;
         let store = Store::open(data.state())?;
         data.settle()?;
         let basis = Basis {
@@ -482,6 +480,13 @@ async fn found(
     let founding = founding::found(config, data, member, clock.now())?;
     let (member, initialize) = (founding.member, Some(founding.initialize));
     Ok(Begun { member, initialize, joined: false, is_restored: false })
+}
+
+/// The TLS side of the gRPC listener, which checks certificates by cluster time.
+fn acceptor(config: &Config, identity: &Identity, clock: &ClusterClock) -> Result<TlsAcceptor, Error> {
+    let mut tls = tls::server(identity, shared_keys(config)?)?;
+    tls.time_provider = Arc::new(clock.clone());
+    Ok(TlsAcceptor::from(Arc::new(tls)))
 }
 
 /// By which those are served who share a secret with this replica.
