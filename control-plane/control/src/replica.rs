@@ -8,6 +8,7 @@ use std::time::Duration;
 use revoq_consensus::{Features, Group, Status, Store};
 use revoq_credentials::{NodeKind, Operation, Outcome, features, query};
 use revoq_proto::listen::again;
+use revoq_proto::client::Identity;
 use revoq_proto::secret::{ServerKey, Sharers};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
@@ -20,6 +21,7 @@ use crate::access::{Access, Caller};
 use crate::api::{Api, Backups, Invitations};
 use crate::backup::restore;
 use crate::clock::Clock;
+use crate::cluster_clock::ClusterClock;
 use crate::config::Config;
 use crate::data::{DataFolder, Member};
 use crate::dial::MutualTls;
@@ -92,6 +94,11 @@ impl Replica {
         let (listener, address) = bind(&config, &data).await?;
         let clock = Clock::system();
         let begun = begin(&config, &data, (&listener, address), &clock).await?;
+        let clock = ClusterClock::open(clock, &data);
+        if begun.initialize.is_some() || begun.is_restored {
+            // The cluster's first certificates were issued by this clock.
+            clock.accept();
+        }
         let survives = data.is_survivor();
         if survives {
             survive(&data, &begun.member).await?;
@@ -129,15 +136,14 @@ impl Replica {
         config: &Config,
         data: DataFolder,
         member: Member,
-        clock: Clock,
+        clock: ClusterClock,
         listener: TcpListener,
         address: SocketAddr,
     ) -> Result<Replica, Error> {
         let identity = data.identity()?;
         let key_encryption_key = Arc::new(data.key_encryption_key()?);
         let metrics = Arc::new(Metrics::new());
-        let shared = shared_keys(config)?;
-        let tls = TlsAcceptor::from(Arc::new(tls::server(&identity, shared)?));
+        let tls = acceptor(config, &identity, &clock)?;
         let store = Store::open(data.state())?;
         data.settle()?;
         let basis = Basis {
@@ -285,9 +291,9 @@ impl Replica {
         self.web_address
     }
 
-    /// By which it tells the time.
+    /// The clocks of its machine.
     pub fn clock(&self) -> &Clock {
-        &self.plane.clock
+        self.plane.clock.local()
     }
 
     /// The first administrator's bundle; the file is there on the replica that founded the cluster.
@@ -474,6 +480,13 @@ async fn found(
     let founding = founding::found(config, data, member, clock.now())?;
     let (member, initialize) = (founding.member, Some(founding.initialize));
     Ok(Begun { member, initialize, joined: false, is_restored: false })
+}
+
+/// The TLS side of the gRPC listener, which checks certificates by cluster time.
+fn acceptor(config: &Config, identity: &Identity, clock: &ClusterClock) -> Result<TlsAcceptor, Error> {
+    let mut tls = tls::server(identity, shared_keys(config)?)?;
+    tls.time_provider = Arc::new(clock.clone());
+    Ok(TlsAcceptor::from(Arc::new(tls)))
 }
 
 /// By which those are served who share a secret with this replica.
