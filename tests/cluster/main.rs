@@ -20,6 +20,7 @@ mod keys;
 mod leaves;
 mod load;
 mod login;
+mod manual;
 mod mesh;
 mod multi_stream;
 mod naming;

@@ -49,7 +49,7 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), 
     let api = app.api()?;
     ask_before_closing(app, &api, clients.as_ref()).await?;
     let whom = clients.clone().map(|clients| format!(", for {}", Clients::from(clients))).unwrap_or_default();
-    let change = apply(&api, name.wire(&app.tenant().await?), &source, clients, None).await?;
+    let change = apply(&api, &app.tenant().await?, name.name.as_str(), &source, clients, None).await?;
     let text = format!("policy {} is applied{whom}; revision {}\n", name.name, change.revision);
     changed::show(app, &api, change, wait, text).await
 }
@@ -63,13 +63,14 @@ fn read(name: PolicyName, file: &Path) -> Result<String, Error> {
 
 async fn apply(
     api: &Api,
-    name: v1::PolicyName,
+    tenant: &TenantName,
+    name: &str,
     source: &str,
     clients: Option<v1::PolicyClients>,
     beside: Option<Beside>,
 ) -> Result<Change, Error> {
-    let v1::PolicyName { tenant, name } = name;
-    let policy = Some(v1::Policy { tenant, name, text: source.to_owned() });
+    let policy =
+        Some(v1::Policy { tenant: tenant.to_string(), name: name.to_owned(), text: source.to_owned() });
     let request = v1::ApplyPolicyRequest { policy, clients, beside };
     let call = |channel, request| async move { PoliciesClient::new(channel).apply(request).await };
     api.change(request, call).await.map(Change::from)
@@ -88,8 +89,7 @@ async fn own_topics(
     let service = Attachment::Label(SERVICE.parse().expect("a label"), None);
     let services = Beside { policy: SERVICES.to_owned(), clients: Some((&service).into()) };
     let change =
-        apply(&api, arguments.name.wire(tenant), OWN_TOPICS_TEXT, Some(clients.clone()), Some(services))
-            .await?;
+        apply(&api, tenant, OWN_TOPICS, OWN_TOPICS_TEXT, Some(clients.clone()), Some(services)).await?;
     let option = if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") };
     let text = format!(
         "policy {OWN_TOPICS} is for {} now; revision {}\n\
@@ -107,7 +107,7 @@ async fn make_services(app: &mut App<'_>, api: &Api, tenant: &TenantName) -> Res
     let name = NameArgs { name: SERVICES.parse().expect("a name") };
     match show(api, name.wire(tenant)).await {
         Err(Error::Status(status)) if status.code() == Code::NotFound => {
-            apply(api, name.wire(tenant), SERVICES_TEXT, None, None).await?;
+            apply(api, tenant, SERVICES, SERVICES_TEXT, None, None).await?;
         }
         there => {
             if there?.text != SERVICES_TEXT {
