@@ -522,6 +522,13 @@ pub enum Operation {
         #[n(1)]
         until: Revision,
     },
+    /// Puts a feature in use and does nothing else: for features that no other command of this log needs.
+    #[n(46)]
+    UseFeature {
+        /// Its [name](crate::Feature::name).
+        #[n(0)]
+        name: String,
+    },
 }
 
 impl Operation {
@@ -582,6 +589,7 @@ impl Operation {
             Operation::SignIn { step: SignInStep::Use { .. } } => "console.use",
             Operation::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
             Operation::KeepFences { .. } => "fences.keep",
+            Operation::UseFeature { .. } => "feature.use",
         }
     }
 
@@ -632,6 +640,7 @@ impl Operation {
             Operation::Restore { .. } | Operation::NoteReplay { .. } => "cluster".to_owned(),
             Operation::SignIn { .. } => "console".to_owned(),
             Operation::KeepFences { .. } => "fences".to_owned(),
+            Operation::UseFeature { name } => format!("feature {name}"),
             Operation::Recall { certificate } => {
                 let RecalledCertificate { id, tenant, device, .. } = &**certificate;
                 format!("certificate {id} of device {tenant}/{device}")

@@ -44,11 +44,15 @@ pub enum Feature {
     Access,
     /// Session queries can name a client id within one tenant, and administrator names are unique per tenant.
     TenantScope,
+    /// The message log publishes a will only after it was authorized.
+    WillAuthorization,
+    /// The message log finds an offline member of a shared subscription among any number of former members.
+    MemberSearch,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 13] = [
+    pub const ALL: [Feature; 15] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -62,6 +66,8 @@ impl Feature {
         Feature::Restore,
         Feature::Access,
         Feature::TenantScope,
+        Feature::WillAuthorization,
+        Feature::MemberSearch,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -80,6 +86,8 @@ impl Feature {
             Feature::Restore => "restore",
             Feature::Access => "access",
             Feature::TenantScope => "tenant-scope",
+            Feature::WillAuthorization => "will-authorization",
+            Feature::MemberSearch => "member-search",
         }
     }
 }
@@ -145,6 +153,7 @@ impl Operation {
                 Some(Feature::Restore)
             }
             Operation::SignIn { .. } | Operation::KeepFences { .. } => Some(Feature::Access),
+            Operation::UseFeature { name } => Feature::ALL.into_iter().find(|feature| feature.name() == name),
             _ => None,
         }
     }
