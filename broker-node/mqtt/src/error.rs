@@ -2,12 +2,13 @@ use std::fmt;
 
 use crate::reason::ReasonCode;
 
-/// Why bytes from a peer are not a packet, and the code that tells it so.
+/// An error in a packet received from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DecodeError {
-    /// What a version 5 CONNACK or DISCONNECT answers (MQTT 4.13); older peers are only closed.
+    /// The reason code to send in an MQTT 5.0 CONNACK or DISCONNECT (MQTT 4.13). With earlier versions the
+    /// connection is closed without one.
     pub reason: ReasonCode,
-    /// The rule that was broken.
+    /// The rule that the packet violates.
     pub fault: Fault,
 }
 
@@ -25,14 +26,14 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// The rule that a peer's bytes broke.
+/// A protocol rule that a received packet violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
-    /// Packet type 0, or AUTH before version 5 (2.1.2).
+    /// Packet type 0, or AUTH before MQTT 5.0 (2.1.2).
     #[error("reserved packet type")]
     PacketType,
-    /// Flags of the fixed header other than those listed ([MQTT-2.1.3-1]).
+    /// Invalid reserved flags in the fixed header ([MQTT-2.1.3-1]).
     #[error("reserved flags of the fixed header")]
     FixedHeaderFlags,
     /// A Variable Byte Integer of more than four bytes, or longer than needed ([MQTT-1.5.5-1]).
@@ -41,10 +42,10 @@ pub enum Fault {
     /// The packet exceeds the receiver's maximum packet size ([MQTT-3.2.2-15], [MQTT-3.1.2-24]).
     #[error("the packet is larger than the maximum")]
     PacketTooLarge,
-    /// A field reaches beyond the packet (1.2, Malformed Packet).
+    /// A field extends past the end of the packet (1.2, Malformed Packet).
     #[error("a field reaches beyond the end of the packet")]
     Truncated,
-    /// Bytes that belong to no field (1.2, Malformed Packet).
+    /// Extra bytes follow the last field (1.2, Malformed Packet).
     #[error("bytes after the last field")]
     TrailingBytes,
     /// A string that is not well-formed UTF-8 ([MQTT-1.5.4-1]).
@@ -53,19 +54,19 @@ pub enum Fault {
     /// A string that contains U+0000 ([MQTT-1.5.4-2]).
     #[error("a string that contains U+0000")]
     NullCharacter,
-    /// More bytes than the two-byte length of a string can count (1.5.4).
+    /// A string that is too long for its two-byte length prefix (1.5.4).
     #[error("a string longer than 65,535 bytes")]
     StringTooLong,
     /// Packet Identifier zero ([MQTT-2.2.1-3]).
     #[error("packet identifier zero")]
     PacketId,
-    /// A property that is unknown or not one of this packet's (2.2.2.2).
+    /// A property that is unknown or not allowed in this packet (2.2.2.2).
     #[error("a property that this packet may not carry")]
     Property,
-    /// A property that may stand once only (3.x.2.x, each property).
+    /// A duplicate of a property that may appear only once (see each property in 3.x.2.x).
     #[error("a property given more than once")]
     PropertyRepeated,
-    /// A property's value out of its range (3.x.2.x, each property).
+    /// A property value that is out of range (see each property in 3.x.2.x).
     #[error("a property with a value out of range")]
     PropertyValue,
     /// Authentication Data without Authentication Method (3.1.2.11.10), or AUTH without one (3.15.2.2.2).
@@ -77,25 +78,25 @@ pub enum Fault {
     /// A protocol level that is not supported ([MQTT-3.1.2-2]).
     #[error("protocol level {level} is not supported")]
     ProtocolVersion {
-        /// The level on the wire.
+        /// The protocol level that the client sent.
         level: u8,
     },
-    /// The reserved bit of the Connect Flags ([MQTT-3.1.2-3]).
+    /// The reserved bit of the Connect Flags is set ([MQTT-3.1.2-3]).
     #[error("the reserved connect flag is set")]
     ConnectFlags,
     /// Will QoS or Will Retain without a will, or Will QoS 3 ([MQTT-3.1.2-11], [MQTT-3.1.2-12], [MQTT-3.1.2-13]).
     #[error("will flags that contradict each other")]
     WillFlags,
-    /// Password without User Name before version 5 (MQTT 3.1.1 [MQTT-3.1.2-22]).
+    /// Password without User Name before MQTT 5.0 (MQTT 3.1.1 [MQTT-3.1.2-22]).
     #[error("a password without a user name")]
     PasswordWithoutUserName,
-    /// Reserved Connect Acknowledge Flags ([MQTT-3.2.2-1]).
+    /// A reserved bit of the Connect Acknowledge Flags is set ([MQTT-3.2.2-1]).
     #[error("reserved connect acknowledge flags")]
     ConnAckFlags,
-    /// Session Present in a refusal ([MQTT-3.2.2-6]).
+    /// Session Present is set in a CONNACK that rejects the connection ([MQTT-3.2.2-6]).
     #[error("session present in a refusal")]
     SessionPresent,
-    /// A reason code that is unknown or not one of this packet's (2.4).
+    /// A reason code that is unknown or not allowed in this packet (2.4).
     #[error("a reason code that this packet may not carry")]
     ReasonCode,
     /// QoS 3 ([MQTT-3.3.1-4]).
@@ -104,7 +105,7 @@ pub enum Fault {
     /// DUP with QoS 0 ([MQTT-3.3.1-2]).
     #[error("DUP with QoS 0")]
     Dup,
-    /// An empty topic name ([MQTT-4.7.3-1]) that no Topic Alias stands for (3.3.2.1).
+    /// An empty topic name ([MQTT-4.7.3-1]) without a Topic Alias (3.3.2.1).
     #[error("an empty topic name")]
     TopicEmpty,
     /// A wildcard in a topic name ([MQTT-3.3.2-2], [MQTT-3.3.2-14], [MQTT-4.7.1-1]).
@@ -116,13 +117,15 @@ pub enum Fault {
     /// An empty topic filter ([MQTT-4.7.3-1]).
     #[error("an empty topic filter")]
     FilterEmpty,
-    /// A wildcard that does not fill its level, or `#` before the last ([MQTT-4.7.1-1], [MQTT-4.7.1-2]).
+    /// A wildcard that does not occupy a whole level, or a `#` that is not last ([MQTT-4.7.1-1],
+    /// [MQTT-4.7.1-2]).
     #[error("a misplaced wildcard in a topic filter")]
     FilterWildcard,
-    /// `$share/` with an empty name, one that holds a wildcard, or no filter ([MQTT-4.8.2-1], [MQTT-4.8.2-2]).
+    /// A `$share/` filter whose share name is empty, contains a wildcard, or is not followed by a filter
+    /// ([MQTT-4.8.2-1], [MQTT-4.8.2-2]).
     #[error("a malformed shared subscription")]
     Share,
-    /// Reserved bits of the Subscription Options ([MQTT-3.8.3-5]).
+    /// A reserved bit of the Subscription Options is set ([MQTT-3.8.3-5]).
     #[error("reserved subscription options")]
     SubscriptionOptions,
     /// Retain Handling 3 (3.8.3.1).
@@ -131,13 +134,13 @@ pub enum Fault {
     /// No Local on a shared subscription ([MQTT-3.8.3-4]).
     #[error("no local on a shared subscription")]
     NoLocalShared,
-    /// A payload without an entry ([MQTT-3.8.3-2], [MQTT-3.10.3-2]).
+    /// An empty list of topic filters or reason codes ([MQTT-3.8.3-2], [MQTT-3.10.3-2]).
     #[error("a payload without an entry")]
     Empty,
 }
 
 impl Fault {
-    /// The code that answers this fault (MQTT 4.13.1).
+    /// Returns the reason code that reports this fault to the peer (MQTT 4.13.1).
     pub const fn reason(self) -> ReasonCode {
         match self {
             Fault::PacketTooLarge => ReasonCode::PacketTooLarge,
@@ -159,7 +162,7 @@ impl Fault {
     }
 }
 
-/// Why a packet cannot be put on the wire: the caller's fault, never the peer's.
+/// An error in encoding a packet. It is always caused by the caller, never by the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncodeError {
@@ -169,10 +172,10 @@ pub enum EncodeError {
     /// More than 268,435,455 bytes after the fixed header (2.1.4).
     #[error("the packet is longer than the remaining length can count")]
     PacketTooLarge,
-    /// The packet or its form does not exist in that version.
+    /// The packet, or this form of it, does not exist in the requested protocol version.
     #[error("{0} does not exist in this protocol version")]
     Version(&'static str),
-    /// Fields that the standard does not allow together.
+    /// A combination of fields that the standard forbids.
     #[error("{0}")]
     Contradiction(&'static str),
 }

@@ -1,31 +1,32 @@
-//! The fixed header (MQTT 2.1), and the way into and out of all packets.
+//! The fixed header (MQTT 2.1), and the entry points for decoding and encoding packets.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::error::{DecodeError, EncodeError, Fault};
 use crate::packet::{
     Ack, Auth, ConnAck, Connect, Disconnect, Packet, PacketType, Publish, SubAck, Subscribe, UnsubAck,
-    Unsubscribe, peek_version,
+    Unsubscribe, read_version,
 };
 use crate::version::Version;
 use crate::wire::{Reader, VARINT_MAX, parse_varint, put_prefixed, varint_len};
 
-/// The longest packet that the fixed header can announce, in bytes, itself included.
+/// The size of the largest possible packet in bytes, including the fixed header.
 pub const PACKET_SIZE_MAX: u32 = VARINT_MAX + 5;
 
-/// What the bytes at the start of a buffer are.
+/// The result of [`peek`]: whether a buffer starts with a complete packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peek {
-    /// The packet is not complete: at least so many bytes more, never zero.
+    /// The packet is incomplete and needs at least this many more bytes. Never zero.
     Need(usize),
-    /// A packet of so many bytes, fixed header included, is complete.
+    /// The packet is complete and has this many bytes, including the fixed header.
     Frame(usize),
 }
 
-/// Looks at the fixed header at the start of `buf`, before the rest of the packet is there.
+/// Reads the fixed header at the start of `buf`, which may hold only part of a packet.
 ///
-/// `packet_size_max` counts bytes of the whole packet, as Maximum Packet Size does (3.1.2.11.4). A packet above it
-/// is refused as soon as its length is read, so a caller that buffers what [`Peek::Need`] asks never holds more.
+/// `packet_size_max` limits the size of the whole packet in bytes, like Maximum Packet Size (3.1.2.11.4). A
+/// larger packet is rejected as soon as its length is known, so a caller that buffers only the bytes
+/// requested by [`Peek::Need`] never exceeds the limit.
 ///
 /// # Errors
 /// [`Fault::PacketType`], [`Fault::VariableByteInteger`], [`Fault::PacketTooLarge`].
@@ -46,22 +47,22 @@ pub fn peek(buf: &[u8], packet_size_max: u32) -> Result<Peek, DecodeError> {
     }
 }
 
-/// Reads one whole packet, as [`peek`] measured it. What the packet holds are slices of `frame`.
+/// Decodes one complete frame, as delimited by [`peek`]. The packet's fields are slices of `frame`.
 ///
-/// `version` is that of the connection; CONNECT names its own and the argument is ignored.
+/// `version` is the connection's protocol version. It is ignored for CONNECT, which carries its own.
 ///
 /// # Errors
-/// The first rule of the standard that the frame breaks.
-#[expect(clippy::needless_pass_by_value, reason = "the frame goes into its packet")]
+/// Returns the first protocol rule that the frame violates.
+#[expect(clippy::needless_pass_by_value, reason = "the packet keeps slices of the frame")]
 pub fn decode(frame: Bytes, version: Version) -> Result<Packet, DecodeError> {
     let header = Header::read(&frame)?;
     let mut reader = Reader::new(&frame, header.len);
     let version = match header.kind {
-        PacketType::Connect => peek_version(&mut reader)?,
+        PacketType::Connect => read_version(&mut reader)?,
         _ => version,
     };
     header.check(version)?;
-    // Handed on as it is: unwrapping and wrapping it again would copy the packet on the hottest path.
+    // Return the `Result` as is: unwrapping and rewrapping it would copy the packet on the hottest path.
     let packet = decode_body(&header, &mut reader, version);
     if packet.is_ok() {
         reader.finish()?;
@@ -70,23 +71,26 @@ pub fn decode(frame: Bytes, version: Version) -> Result<Packet, DecodeError> {
 }
 
 impl Version {
-    /// The version that a whole CONNECT frame asks for, readable also where the rest of it is malformed: an answer
-    /// must be written in it. `None` if it isn't a CONNECT or the version is unknown.
+    /// Returns the protocol version that a complete CONNECT frame requests, or `None` if the frame is not a
+    /// CONNECT or the version is unknown.
+    ///
+    /// This works even if the rest of the frame is malformed, because the rejection must be encoded in the
+    /// client's version.
     pub fn of_connect(frame: &Bytes) -> Option<Version> {
         let header = Header::read(frame).ok()?;
         if header.kind != PacketType::Connect {
             return None;
         }
-        peek_version(&mut Reader::new(frame, header.len)).ok()
+        read_version(&mut Reader::new(frame, header.len)).ok()
     }
 }
 
 struct Header {
     kind: PacketType,
     flags: u8,
-    /// Bytes of the fixed header.
+    /// Length of the fixed header in bytes.
     len: usize,
-    /// Whether Remaining Length has its shortest form.
+    /// Whether Remaining Length uses its shortest encoding.
     minimal: bool,
 }
 
@@ -106,14 +110,16 @@ impl Header {
         }
     }
 
-    /// The flags are fixed since 3.1.1; 3.1 calls them unused, and clients of its time set DUP. The shortest form
-    /// of Remaining Length is a rule of version 5 only.
+    /// Validates the flags and the encoding of Remaining Length.
+    ///
+    /// The flags have fixed values since MQTT 3.1.1. MQTT 3.1 calls them unused, and its clients set DUP.
+    /// Only MQTT 5.0 requires the shortest encoding of Remaining Length.
     fn check(&self, version: Version) -> Result<(), Fault> {
         if version.is_v5() && !self.minimal {
             return Err(Fault::VariableByteInteger);
         }
-        let free = self.kind == PacketType::Publish || version == Version::V31;
-        if !free && self.flags != self.kind.flags() {
+        let any_flags = self.kind == PacketType::Publish || version == Version::V31;
+        if !any_flags && self.flags != self.kind.flags() {
             return Err(Fault::FixedHeaderFlags);
         }
         Ok(())
@@ -142,13 +148,13 @@ fn decode_body(header: &Header, reader: &mut Reader<'_>, version: Version) -> Re
     })
 }
 
-/// Appends a packet to `out`; on an error `out` is as it was.
+/// Appends a packet to `out`. On error, `out` is unchanged.
 ///
-/// What the version cannot say is left out: properties and reason codes before version 5. CONNECT goes by its own
-/// version.
+/// Before MQTT 5.0, properties and reason codes are omitted. CONNECT is encoded in its own version,
+/// regardless of `version`.
 ///
 /// # Errors
-/// Fields too long, or a combination that the standard forbids.
+/// Fails if a field is too long, or if the standard forbids the combination of fields.
 pub fn encode(packet: &Packet, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
     let start = out.len();
     let result = match packet {

@@ -11,7 +11,7 @@ impl PacketId {
     /// The first identifier that a sender uses.
     pub const FIRST: PacketId = PacketId(NonZeroU16::MIN);
 
-    /// `None` for zero.
+    /// Returns `None` if `id` is zero.
     #[inline]
     pub const fn new(id: u16) -> Option<PacketId> {
         match NonZeroU16::new(id) {
@@ -20,13 +20,13 @@ impl PacketId {
         }
     }
 
-    /// The number on the wire.
+    /// Returns the numeric value.
     #[inline]
     pub const fn get(self) -> u16 {
         self.0.get()
     }
 
-    /// The identifier after this one; 1 follows 65,535.
+    /// Returns the next identifier, wrapping from 65,535 to 1.
     #[inline]
     pub const fn next(self) -> PacketId {
         match self.0.checked_add(1) {
@@ -47,7 +47,7 @@ impl fmt::Display for PacketId {
 pub struct SubscriptionId(NonZeroU32);
 
 impl SubscriptionId {
-    /// `None` for zero and for what a Variable Byte Integer can't hold.
+    /// Returns `None` if `id` is zero or too large for a Variable Byte Integer.
     #[inline]
     pub const fn new(id: u32) -> Option<SubscriptionId> {
         match NonZeroU32::new(id) {
@@ -56,7 +56,7 @@ impl SubscriptionId {
         }
     }
 
-    /// The number on the wire.
+    /// Returns the numeric value.
     #[inline]
     pub const fn get(self) -> u32 {
         self.0.get()
@@ -68,7 +68,7 @@ impl SubscriptionId {
 pub struct TopicAlias(NonZeroU16);
 
 impl TopicAlias {
-    /// `None` for zero.
+    /// Returns `None` if `alias` is zero.
     #[inline]
     pub const fn new(alias: u16) -> Option<TopicAlias> {
         match NonZeroU16::new(alias) {
@@ -77,7 +77,7 @@ impl TopicAlias {
         }
     }
 
-    /// The number on the wire.
+    /// Returns the numeric value.
     #[inline]
     pub const fn get(self) -> u16 {
         self.0.get()

@@ -1,14 +1,19 @@
-//! MQTT 3.1, 3.1.1 and 5.0: bytes to packets and back, topics and filters.
+//! A codec for MQTT 3.1, 3.1.1 and 5.0, with types for topic names and topic filters.
 //!
-//! The codec is strict: what the standards call malformed is refused with the reason code and the
-//! numbered statement ([`DecodeError`]). It does no input or output and copies no payload: [`peek`]
-//! says how long the next packet is before it is buffered, [`decode`] slices the frame, [`encode`]
-//! appends to a buffer, and [`EncodedPublish`] is encoded once for all receivers of one kind.
+//! The codec is strict: it rejects every packet that the standards call malformed, with a [`DecodeError`]
+//! that gives the reason code and the violated rule. It does no I/O and decodes without copying payloads.
 //!
-//! Rules that depend on who sends, on what was agreed in CONNECT, or on earlier packets are not the
-//! codec's: a client's PUBLISH with a Subscription Identifier decodes here and is refused by the session.
+//! - [`peek`] returns the length of the next packet before the packet is buffered.
+//! - [`decode`] parses a frame into a packet whose fields are slices of that frame.
+//! - [`encode`] appends a packet to a buffer.
+//! - [`EncodedPublish`] encodes a PUBLISH once for all recipients with the same version, QoS and flags.
 //!
-//! Statement numbers `[MQTT-x.x.x-n]` are those of MQTT 5.0 unless 3.1.1 is named.
+//! The codec does not enforce rules that depend on the sender, on values negotiated in CONNECT, or on earlier
+//! packets. For example, a client's PUBLISH with a Subscription Identifier decodes successfully, and the
+//! session rejects it.
+//!
+//! Section numbers and statement numbers (`[MQTT-x.x.x-n]`) refer to MQTT 5.0 unless another version is
+//! named.
 
 mod encoded;
 mod error;

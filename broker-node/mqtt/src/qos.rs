@@ -6,12 +6,12 @@ use crate::error::Fault;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum QoS {
-    /// QoS 0: no answer, no retry.
+    /// QoS 0: not acknowledged and not retried.
     #[default]
     AtMostOnce = 0,
-    /// QoS 1: answered by PUBACK.
+    /// QoS 1: acknowledged with PUBACK.
     AtLeastOnce = 1,
-    /// QoS 2: PUBREC, PUBREL, PUBCOMP.
+    /// QoS 2: acknowledged with PUBREC, PUBREL and PUBCOMP.
     ExactlyOnce = 2,
 }
 

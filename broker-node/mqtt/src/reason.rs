@@ -5,7 +5,7 @@ use crate::packet::PacketType;
 
 macro_rules! reason_codes {
     ($($name:ident = $code:literal, $text:literal;)*) => {
-        /// Reason codes of MQTT 5.0 (2.4), under the standard's names.
+        /// MQTT 5.0 reason codes (2.4), named as in the standard.
         ///
         /// Code 0 is also called Normal disconnection (DISCONNECT) and Granted QoS 0 (SUBACK).
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -15,10 +15,10 @@ macro_rules! reason_codes {
         }
 
         impl ReasonCode {
-            /// Every code, in order of value.
+            /// All codes in ascending order.
             pub const ALL: &[ReasonCode] = &[$(ReasonCode::$name,)*];
 
-            /// The standard's name.
+            /// Returns the name that the standard gives this code.
             pub const fn name(self) -> &'static str {
                 match self { $(ReasonCode::$name => $text,)* }
             }
@@ -81,17 +81,17 @@ reason_codes! {
 }
 
 impl ReasonCode {
-    /// The number on the wire.
+    /// Returns the numeric value.
     pub const fn code(self) -> u8 {
         self as u8
     }
 
-    /// Codes from 0x80 up are failures.
+    /// Returns whether the code indicates a failure (0x80 and above).
     pub const fn is_error(self) -> bool {
         self.code() >= 0x80
     }
 
-    /// The return code of a CONNACK before version 5 that says this best (MQTT 3.1.1, 3.2.2.3).
+    /// Returns the closest CONNACK return code of MQTT 3.1 and 3.1.1 (MQTT 3.1.1, 3.2.2.3).
     pub const fn to_v3(self) -> ConnectReturnCode {
         match self {
             ReasonCode::UnsupportedProtocolVersion => ConnectReturnCode::UnacceptableProtocolVersion,
@@ -105,10 +105,11 @@ impl ReasonCode {
         }
     }
 
-    /// Whether the standard lists this code for this packet; false for packets without one.
+    /// Returns whether the standard allows this code in the given packet type. Always false for packets that
+    /// have no reason code. For DISCONNECT, the codes of both directions are allowed.
     ///
-    /// [MQTT-3.2.2-8], [MQTT-3.4.2-1], [MQTT-3.5.2-1], [MQTT-3.6.2-1], [MQTT-3.7.2-1], [MQTT-3.9.3-2],
-    /// [MQTT-3.11.3-2], [MQTT-3.14.2-1], [MQTT-3.15.2-1]. DISCONNECT lists the codes of both directions.
+    /// See [MQTT-3.2.2-8], [MQTT-3.4.2-1], [MQTT-3.5.2-1], [MQTT-3.6.2-1], [MQTT-3.7.2-1], [MQTT-3.9.3-2],
+    /// [MQTT-3.11.3-2], [MQTT-3.14.2-1] and [MQTT-3.15.2-1].
     pub const fn belongs_to(self, packet: PacketType) -> bool {
         let code = self.code();
         match packet {

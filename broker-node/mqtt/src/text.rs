@@ -1,10 +1,10 @@
-//! Validated strings. They are slices of the frame they came in.
+//! Validated string types. A decoded string is a slice of its frame.
 
 use bytes::Bytes;
 
 use crate::error::Fault;
 
-/// The longest string: its length has two bytes (MQTT 1.5.4).
+/// Maximum string length in bytes, set by the two-byte length prefix (MQTT 1.5.4).
 pub(crate) const STRING_MAX: usize = 65_535;
 
 macro_rules! string_type {
@@ -14,35 +14,36 @@ macro_rules! string_type {
         pub struct $name(bytes::Bytes);
 
         impl $name {
-            /// The characters. Checks the encoding anew: hot paths compare [`Self::as_bytes`].
+            /// Returns the string. This revalidates the UTF-8, so hot paths should use [`Self::as_bytes`].
             pub fn as_str(&self) -> &str {
-                std::str::from_utf8(&self.0).expect("checked when it was made")
+                std::str::from_utf8(&self.0).expect("validated on construction")
             }
 
-            /// The UTF-8 bytes.
+            /// Returns the UTF-8 bytes.
             #[inline]
             pub fn as_bytes(&self) -> &[u8] {
                 &self.0
             }
 
-            /// The UTF-8 bytes, shared.
+            /// Returns the underlying reference-counted buffer.
             pub fn bytes(&self) -> &bytes::Bytes {
                 &self.0
             }
 
-            /// Length in bytes, at most 65,535.
+            /// Returns the length in bytes, at most 65,535.
             #[inline]
             pub fn len(&self) -> usize {
                 self.0.len()
             }
 
-            /// Whether there is no character at all.
+            /// Returns whether the string is empty.
             #[inline]
             pub fn is_empty(&self) -> bool {
                 self.0.is_empty()
             }
 
-            /// A copy of its own, for what outlives the packet: a slice keeps the whole frame in memory.
+            /// Returns a deep copy, for storing beyond the lifetime of the packet. A slice would keep the
+            /// whole frame in memory.
             #[must_use]
             pub fn detached(&self) -> Self {
                 Self(bytes::Bytes::copy_from_slice(&self.0))
@@ -94,8 +95,10 @@ string_type! {
 }
 
 string_type! {
-    /// Client Identifier (MQTT 3.1.3.1). It may be empty: the client then asks the server for one, or, before
-    /// version 5 and without Clean Session, must be refused; that is the session's to judge.
+    /// Client Identifier (MQTT 3.1.3.1).
+    ///
+    /// An empty identifier asks the server to assign one. Before MQTT 5.0 it must be rejected unless Clean
+    /// Session is set; the session enforces that rule.
     ClientId, check_text
 }
 
@@ -105,26 +108,27 @@ impl Default for ClientId {
     }
 }
 
-/// [MQTT-1.5.4-1], [MQTT-1.5.4-2]. Surrogates are not UTF-8 and fall under the first.
+/// Validates a UTF-8 Encoded String ([MQTT-1.5.4-1], [MQTT-1.5.4-2]). Surrogates are rejected as invalid
+/// UTF-8.
 pub(crate) fn check_text(bytes: &[u8]) -> Result<(), Fault> {
     scan(bytes).map(|_| ())
 }
 
-/// [`check_text`], and whether `+` or `#` occurs.
+/// Validates like [`check_text`], and returns whether the string contains `+` or `#`.
 ///
-/// One pass without branches over what is nearly always ASCII: the compiler makes vector instructions of it.
+/// Input is almost always ASCII. The loop has no branches, so the compiler can vectorize it.
 pub(crate) fn scan(bytes: &[u8]) -> Result<bool, Fault> {
     if bytes.len() > STRING_MAX {
         return Err(Fault::StringTooLong);
     }
-    let (mut all, mut null, mut wild) = (0, false, false);
+    let (mut all_bits, mut has_null, mut has_wildcard) = (0, false, false);
     for &byte in bytes {
-        all |= byte;
-        null |= byte == 0;
-        wild |= byte == b'+' || byte == b'#';
+        all_bits |= byte;
+        has_null |= byte == 0;
+        has_wildcard |= byte == b'+' || byte == b'#';
     }
-    if !all.is_ascii() && std::str::from_utf8(bytes).is_err() {
+    if !all_bits.is_ascii() && std::str::from_utf8(bytes).is_err() {
         return Err(Fault::Utf8);
     }
-    if null { Err(Fault::NullCharacter) } else { Ok(wild) }
+    if has_null { Err(Fault::NullCharacter) } else { Ok(has_wildcard) }
 }

@@ -5,26 +5,26 @@ use bytes::Bytes;
 use crate::error::Fault;
 use crate::text::{Text, scan, string_type};
 
-const SHARE: &[u8] = b"$share/";
-const QUEUE: &[u8] = b"$queue/";
+const SHARE_PREFIX: &[u8] = b"$share/";
+const QUEUE_PREFIX: &[u8] = b"$queue/";
 
 string_type! {
-    /// Topic Name: at least one character, no wildcard ([MQTT-4.7.3-1], [MQTT-4.7.1-1]).
+    /// Topic Name: at least one character and no wildcards ([MQTT-4.7.3-1], [MQTT-4.7.1-1]).
     ///
-    /// Only [`Topic::unnamed`] is empty.
+    /// The only empty value is [`Topic::unnamed`].
     Topic, check_topic
 }
 
 string_type! {
-    /// Topic Filter: at least one character, wildcards only as whole levels, `#` only as the last; with
-    /// `$share/` a share name and a filter follow.
+    /// Topic Filter: at least one character, with wildcards only as whole levels and `#` only as the last
+    /// level. A `$share/` prefix must be followed by a share name and a filter.
     TopicFilter, check_filter
 }
 
 /// One level of a topic filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level<'a> {
-    /// Matches itself. May be empty.
+    /// A literal level, which may be empty.
     Name(&'a [u8]),
     /// `+`: matches any one level.
     Single,
@@ -33,24 +33,26 @@ pub enum Level<'a> {
 }
 
 impl Topic {
-    /// The empty name of a PUBLISH whose Topic Alias says which topic is meant (MQTT 3.3.2.3.4).
+    /// Returns the empty topic name, for a PUBLISH that identifies its topic by Topic Alias (MQTT 3.3.2.3.4).
     pub const fn unnamed() -> Topic {
         Topic(Bytes::new())
     }
 
-    /// Topics that start with `$` are hidden from filters that start with a wildcard ([MQTT-4.7.2-1]).
+    /// Returns whether the topic starts with `$`. Filters that start with a wildcard do not match such topics
+    /// ([MQTT-4.7.2-1]).
     pub fn is_reserved(&self) -> bool {
         self.0.first() == Some(&b'$')
     }
 
-    /// The levels between the slashes; some may be empty.
+    /// Iterates over the topic levels. Levels may be empty.
     pub fn levels(&self) -> impl Iterator<Item = &[u8]> {
         self.0.split(|&byte| byte == b'/')
     }
 }
 
 impl TopicFilter {
-    /// The levels between the slashes. Of a shared subscription too: see [`TopicFilter::inner`].
+    /// Iterates over the filter levels, including any shared subscription prefix. Use [`TopicFilter::inner`]
+    /// to strip the prefix first.
     pub fn levels(&self) -> impl Iterator<Item = Level<'_>> {
         self.0.split(|&byte| byte == b'/').map(|level| match level {
             b"+" => Level::Single,
@@ -59,38 +61,43 @@ impl TopicFilter {
         })
     }
 
-    /// Whether it matches more than the topic of the same name.
+    /// Returns whether the filter contains `+` or `#`.
     pub fn has_wildcard(&self) -> bool {
         self.0.iter().any(|byte| matches!(byte, b'+' | b'#'))
     }
 
-    /// Whether this is a shared subscription: [`inner`](TopicFilter::inner) is the filter behind it.
+    /// Returns whether this is a shared subscription. See [`inner`](TopicFilter::inner).
     pub fn is_shared(&self) -> bool {
-        let is_queue = self.0.len() > QUEUE.len() && self.0.starts_with(QUEUE);
-        is_queue || self.0.starts_with(SHARE)
+        let is_queue = self.0.len() > QUEUE_PREFIX.len() && self.0.starts_with(QUEUE_PREFIX);
+        is_queue || self.0.starts_with(SHARE_PREFIX)
     }
 
-    /// The share name and the filter behind it, if this is a shared subscription (MQTT 4.8.2).
+    /// Splits a `$share/` subscription into its share name and filter (MQTT 4.8.2). Returns `None` for any
+    /// other filter.
     pub fn share(&self) -> Option<(Text, TopicFilter)> {
-        let rest = self.0.strip_prefix(SHARE)?;
-        let name = rest.iter().position(|&byte| byte == b'/')? + SHARE.len();
-        let group = Text::try_from(self.0.slice(SHARE.len()..name)).expect("part of a checked filter");
+        let rest = self.0.strip_prefix(SHARE_PREFIX)?;
+        let name = rest.iter().position(|&byte| byte == b'/')? + SHARE_PREFIX.len();
+        let group = Text::try_from(self.0.slice(SHARE_PREFIX.len()..name)).expect("part of a checked filter");
         Some((group, TopicFilter(self.0.slice(name + 1..))))
     }
 
-    /// The filter that messages are matched with, if this is a shared subscription: behind the share name, or behind
-    /// `$queue/`, a form that is older than `$share` and in no standard, with one nameless group.
+    /// Returns the filter of a shared subscription without its prefix, or `None` if the subscription is not
+    /// shared.
+    ///
+    /// The prefix is `$share/NAME/` or `$queue/`. The latter is a non-standard form that predates `$share`
+    /// and has a single unnamed group.
     pub fn inner(&self) -> Option<TopicFilter> {
         if let Some((_, inner)) = self.share() {
             return Some(inner);
         }
-        self.is_shared().then(|| TopicFilter(self.0.slice(QUEUE.len()..)))
+        self.is_shared().then(|| TopicFilter(self.0.slice(QUEUE_PREFIX.len()..)))
     }
 }
 
-/// Whether `filter` matches `topic` (MQTT 4.7): level by level, the yardstick for faster structures.
+/// Returns whether `filter` matches `topic` (MQTT 4.7).
 ///
-/// A shared subscription matches by the filter that [`TopicFilter::inner`] returns; its own name is not looked into here.
+/// This compares level by level and is the reference implementation for faster data structures. It does not
+/// strip a shared subscription prefix, so pass the result of [`TopicFilter::inner`] for those.
 pub fn matches(filter: &TopicFilter, topic: &Topic) -> bool {
     let mut names = topic.levels();
     let mut hidden = topic.is_reserved();
@@ -117,15 +124,15 @@ pub(crate) fn check_topic(bytes: &[u8]) -> Result<(), Fault> {
 }
 
 fn check_filter(bytes: &[u8]) -> Result<(), Fault> {
-    let wild = scan(bytes)?;
-    match bytes.strip_prefix(SHARE) {
+    let has_wildcard = scan(bytes)?;
+    match bytes.strip_prefix(SHARE_PREFIX) {
         None if bytes.is_empty() => Err(Fault::FilterEmpty),
-        None if !wild => Ok(()),
+        None if !has_wildcard => Ok(()),
         None => check_wildcards(bytes),
         Some(rest) => {
             let name = rest.iter().position(|&byte| byte == b'/').ok_or(Fault::Share)?;
-            let wild = rest[..name].iter().any(|byte| matches!(byte, b'+' | b'#'));
-            if name == 0 || wild || name + 1 == rest.len() {
+            let has_wildcard = rest[..name].iter().any(|byte| matches!(byte, b'+' | b'#'));
+            if name == 0 || has_wildcard || name + 1 == rest.len() {
                 return Err(Fault::Share);
             }
             check_wildcards(&rest[name + 1..])
@@ -133,16 +140,17 @@ fn check_filter(bytes: &[u8]) -> Result<(), Fault> {
     }
 }
 
-/// [MQTT-4.7.1-1]: `#` is last and fills its level. [MQTT-4.7.1-2]: `+` fills its level.
+/// Checks that `#` occupies the whole last level ([MQTT-4.7.1-1]) and that `+` occupies a whole level
+/// ([MQTT-4.7.1-2]).
 fn check_wildcards(filter: &[u8]) -> Result<(), Fault> {
     let mut levels = filter.split(|&byte| byte == b'/').peekable();
     while let Some(level) = levels.next() {
-        let legal = match level {
+        let is_valid = match level {
             b"#" => levels.peek().is_none(),
             b"+" => true,
             name => !name.iter().any(|byte| matches!(byte, b'+' | b'#')),
         };
-        if !legal {
+        if !is_valid {
             return Err(Fault::FilterWildcard);
         }
     }

@@ -1,4 +1,7 @@
-//! Topics that a client calls otherwise than others do.
+//! Topic maps: per-client rewriting of topic prefixes.
+//!
+//! A map translates between the *client-side* name, which one client uses on the wire, and the *broker-side*
+//! name, which routing and all other clients use.
 
 use std::sync::Arc;
 
@@ -6,35 +9,36 @@ use bytes::Bytes;
 
 use crate::topic::{Topic, TopicFilter};
 
-/// A client's own names for some topics.
+/// A topic map resolved for one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientMap {
-    /// With which levels they begin for the client, `v1/devices/me`.
+    /// The client-side prefix, such as `v1/devices/me`.
     pub theirs: String,
-    /// And for all others, `devices/pump`. `None`: the client has no such topics, and may neither publish nor subscribe to them.
+    /// The broker-side prefix, such as `devices/pump`. If `None`, the client may neither publish nor
+    /// subscribe under the client-side prefix.
     pub ours: Option<String>,
 }
 
-/// All of a client; the first that a name begins with holds.
+/// The topic maps of one client. The first map whose prefix matches applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicMaps(Option<Arc<[ClientMap]>>);
 
-/// What a client means by a name.
+/// The result of translating a client-side topic or filter to its broker-side name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Meant<T> {
-    /// What it says.
+    /// No map applies, so the name is unchanged.
     Same,
-    /// This.
+    /// A map applies and yields this broker-side name.
     Other(T),
-    /// Nothing: it has no such topics.
+    /// A map applies, but the client has no broker-side prefix for it, or the result would be too long.
     Nothing,
 }
 
 impl<T> Meant<T> {
-    /// The name for all others of what the client calls `said`.
-    pub fn name(self, said: T) -> Option<T> {
+    /// Returns the broker-side name, if there is one. `original` is the client-side name that was translated.
+    pub fn name(self, original: T) -> Option<T> {
         match self {
-            Meant::Same => Some(said),
+            Meant::Same => Some(original),
             Meant::Other(name) => Some(name),
             Meant::Nothing => None,
         }
@@ -49,35 +53,43 @@ impl FromIterator<ClientMap> for TopicMaps {
 }
 
 impl TopicMaps {
-    /// Whether the client calls every topic as all others do.
+    /// Returns whether the client has no topic maps.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The topic that is meant by one of the client's.
+    /// Translates a client-side topic to its broker-side name.
     pub fn meant_topic(&self, topic: &Topic) -> Meant<Topic> {
-        self.meant(topic.as_bytes(), 0)
+        self.to_broker_side(topic.as_bytes(), 0)
     }
 
-    /// The filter that is meant by one of the client's: another one only where it spells out the levels of a map. Of a shared
-    /// subscription the part behind the share name counts.
+    /// Translates a client-side filter to its broker-side name.
+    ///
+    /// A map applies only if the filter starts with its prefix literally, without wildcards. In a shared
+    /// subscription, the part after the share name is translated.
     pub fn meant_filter(&self, filter: &TopicFilter) -> Meant<TopicFilter> {
-        if self.is_empty() { Meant::Same } else { self.meant(filter.as_bytes(), share_len(filter)) }
+        if self.is_empty() {
+            Meant::Same
+        } else {
+            self.to_broker_side(filter.as_bytes(), share_prefix_len(filter))
+        }
     }
 
-    /// The client's own name for a topic that it means by a map.
+    /// Translates a broker-side topic to its client-side name. Returns `None` if no map applies.
     pub fn called_topic(&self, topic: &Topic) -> Option<Topic> {
-        self.called(topic.as_bytes(), 0)
+        self.to_client_side(topic.as_bytes(), 0)
     }
 
-    /// The client's own name for a filter that it means by a map.
+    /// Translates a broker-side filter to its client-side name. Returns `None` if no map applies.
     pub fn called_filter(&self, filter: &TopicFilter) -> Option<TopicFilter> {
-        self.called(filter.as_bytes(), share_len(filter))
+        self.to_client_side(filter.as_bytes(), share_prefix_len(filter))
     }
 
-    /// Whether the client subscribes to something below these levels, as it calls them: `v1/devices/me/#`. `is_mapped`: it means the
-    /// filter by a map.
+    /// Returns whether `filter`, as the client wrote it, is at or below the prefix `levels`, such as
+    /// `v1/devices/me/#`.
+    ///
+    /// `filter` is the broker-side filter, and `is_mapped` tells whether it was produced by a topic map.
     pub fn is_called_below(&self, filter: &TopicFilter, is_mapped: bool, levels: &str) -> bool {
         let levels = levels.strip_suffix("/#").unwrap_or(levels).as_bytes();
         let theirs = self.called_filter(filter).filter(|_| is_mapped);
@@ -87,8 +99,8 @@ impl TopicMaps {
         rest.is_some_and(|rest| rest.first().is_none_or(|next| *next == b'/'))
     }
 
-    fn meant<T: TryFrom<Bytes>>(&self, name: &[u8], from: usize) -> Meant<T> {
-        let found = self.maps().find_map(|map| Some((map, below(&name[from..], &map.theirs)?)));
+    fn to_broker_side<T: TryFrom<Bytes>>(&self, name: &[u8], from: usize) -> Meant<T> {
+        let found = self.maps().find_map(|map| Some((map, strip_levels(&name[from..], &map.theirs)?)));
         match found {
             None => Meant::Same,
             Some((map, rest)) => {
@@ -98,8 +110,9 @@ impl TopicMaps {
         }
     }
 
-    fn called<T: TryFrom<Bytes>>(&self, name: &[u8], from: usize) -> Option<T> {
-        let found = self.maps().find_map(|map| Some((map, below(&name[from..], map.ours.as_deref()?)?)));
+    fn to_client_side<T: TryFrom<Bytes>>(&self, name: &[u8], from: usize) -> Option<T> {
+        let found =
+            self.maps().find_map(|map| Some((map, strip_levels(&name[from..], map.ours.as_deref()?)?)));
         let (map, rest) = found?;
         join(&name[..from], &map.theirs, rest)
     }
@@ -109,17 +122,17 @@ impl TopicMaps {
     }
 }
 
-/// Bytes before the filter behind a share name.
-fn share_len(filter: &TopicFilter) -> usize {
+/// Returns the length in bytes of the shared subscription prefix, or 0 if there is none.
+fn share_prefix_len(filter: &TopicFilter) -> usize {
     filter.inner().map_or(0, |inner| filter.len() - inner.len())
 }
 
-/// What follows these levels.
-fn below<'a>(name: &'a [u8], levels: &str) -> Option<&'a [u8]> {
+/// Returns the rest of `name` if it starts with the whole levels in `levels`.
+fn strip_levels<'a>(name: &'a [u8], levels: &str) -> Option<&'a [u8]> {
     name.strip_prefix(levels.as_bytes()).filter(|rest| rest.first().is_none_or(|next| *next == b'/'))
 }
 
-/// `None` where the name would be too long.
+/// Concatenates the parts. Returns `None` if the result would be too long.
 fn join<T: TryFrom<Bytes>>(start: &[u8], levels: &str, rest: &[u8]) -> Option<T> {
     T::try_from(Bytes::from([start, levels.as_bytes(), rest].concat())).ok()
 }
@@ -141,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_that_spell_out_the_levels_are_meant_otherwise() {
+    fn filters_with_a_literal_prefix_are_mapped() {
         for (called, meant) in [
             ("v1/me/#", Meant::Other("devices/pump/#")),
             ("v1/me", Meant::Other("devices/pump")),
@@ -169,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_have_no_share_name_and_may_not_grow_too_long() {
+    fn topic_mapping_ignores_share_prefixes_and_rejects_overlong_results() {
         let topic = |text: &str| text.parse::<Topic>().expect("a topic");
         let meant = |text: &str| maps().meant_topic(&topic(text)).name(topic(text));
         assert_eq!(meant("v1/me/a"), Some(topic("devices/pump/a")));

@@ -1,8 +1,6 @@
 use std::fmt;
 
-/// A protocol version that this crate speaks, as CONNECT names it.
-///
-/// MQTT 3.1.2.1 and 3.1.2.2; the older name `MQIsdp` with level 3 is MQTT 3.1.
+/// A supported protocol version, as given in CONNECT (MQTT 3.1.2.1, 3.1.2.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Version {
     /// MQTT 3.1: `MQIsdp`, level 3.
@@ -14,7 +12,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// The protocol name on the wire.
+    /// Returns the Protocol Name field of CONNECT.
     pub const fn name(self) -> &'static str {
         match self {
             Version::V31 => "MQIsdp",
@@ -22,7 +20,7 @@ impl Version {
         }
     }
 
-    /// The protocol level on the wire.
+    /// Returns the Protocol Level field of CONNECT.
     pub const fn level(self) -> u8 {
         match self {
             Version::V31 => 3,
@@ -31,7 +29,7 @@ impl Version {
         }
     }
 
-    /// Whether packets carry properties and reason codes.
+    /// Returns whether this is MQTT 5.0, whose packets carry properties and reason codes.
     #[inline]
     pub const fn is_v5(self) -> bool {
         matches!(self, Version::V5)

@@ -3,7 +3,7 @@ use bytes::{BufMut, BytesMut};
 use super::PacketType;
 use crate::error::{EncodeError, Fault};
 use crate::ids::PacketId;
-use crate::properties::{Id, PropertyReader, PropertyWriter, Runs, UserProperties};
+use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::reason::ReasonCode;
 use crate::text::Text;
 use crate::version::Version;
@@ -12,30 +12,30 @@ use crate::wire::{Reader, put_prefixed};
 /// PUBACK, PUBREC, PUBREL and PUBCOMP (MQTT 3.4 to 3.7).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// The PUBLISH that is answered.
+    /// Identifier of the PUBLISH being acknowledged.
     pub packet_id: PacketId,
-    /// Before version 5 always [`ReasonCode::Success`]; other codes are left out there.
+    /// Reason code. Before MQTT 5.0 it is not encoded, and decodes as [`ReasonCode::Success`].
     pub reason: ReasonCode,
-    /// Version 5 only.
+    /// Properties. MQTT 5.0 only.
     pub properties: AckProperties,
 }
 
-/// Properties of all acknowledgements; version 5 only.
+/// Properties common to all acknowledgements. MQTT 5.0 only.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AckProperties {
-    /// Reason String, for people who read logs.
+    /// Reason String: human-readable text for diagnostics.
     pub reason_string: Option<Text>,
     /// User Properties.
     pub user_properties: UserProperties,
 }
 
 impl Ack {
-    /// An acknowledgement without properties.
+    /// Creates an acknowledgement without properties.
     pub fn new(packet_id: PacketId, reason: ReasonCode) -> Ack {
         Ack { packet_id, reason, properties: AckProperties::default() }
     }
 
-    /// Reason and properties may be left out from the end (3.4.2.1, 3.4.2.2.1).
+    /// The sender may omit the properties, or both the reason code and the properties (3.4.2.1, 3.4.2.2.1).
     pub(crate) fn read(kind: PacketType, reader: &mut Reader<'_>, version: Version) -> Result<Ack, Fault> {
         let mut ack = Ack::new(reader.packet_id()?, ReasonCode::Success);
         if version.is_v5() && !reader.is_empty() {
@@ -73,16 +73,16 @@ impl AckProperties {
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<AckProperties, Fault> {
         let mut list = PropertyReader::new(reader)?;
-        let mut users = Runs::new(list.frame());
+        let mut users = RangeCollector::new(list.frame());
         let mut reason_string = None;
         while let Some(id) = list.next()? {
             match id {
-                Id::ReasonString => reason_string = Some(list.string()?),
-                Id::UserProperty => users.add(list.user_property()?),
+                PropertyId::ReasonString => reason_string = Some(list.string()?),
+                PropertyId::UserProperty => users.add(list.user_property()?),
                 _ => return Err(Fault::Property),
             }
         }
-        Ok(AckProperties { reason_string, user_properties: UserProperties::from_runs(users) })
+        Ok(AckProperties { reason_string, user_properties: UserProperties::from_ranges(users) })
     }
 
     pub(crate) fn write(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
@@ -93,12 +93,12 @@ impl AckProperties {
     }
 
     pub(crate) fn put(&self, list: &mut PropertyWriter<'_>) {
-        list.string(Id::ReasonString, self.reason_string.as_ref());
+        list.string(PropertyId::ReasonString, self.reason_string.as_ref());
         self.user_properties.write(list);
     }
 }
 
-/// A reason code that `kind` may carry.
+/// Reads a reason code and checks that it is allowed in a packet of type `kind`.
 pub(super) fn read_reason(kind: PacketType, reader: &mut Reader<'_>) -> Result<ReasonCode, Fault> {
     let reason = ReasonCode::try_from(reader.u8()?)?;
     if reason.belongs_to(kind) { Ok(reason) } else { Err(Fault::ReasonCode) }

@@ -3,12 +3,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::PacketType;
 use super::ack::{AckProperties, check_reason, read_reason};
 use crate::error::{EncodeError, Fault};
-use crate::properties::{Id, PropertyReader, PropertyWriter, Runs, UserProperties};
+use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::reason::ReasonCode;
 use crate::text::Text;
 use crate::wire::{Reader, put_prefixed};
 
-/// Authentication Method and Data; the data never comes alone (MQTT 3.1.2.11.10, 4.12).
+/// Authentication Method and Authentication Data. Data requires a method (MQTT 3.1.2.11.10, 4.12).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authentication {
     /// Authentication Method.
@@ -17,7 +17,7 @@ pub struct Authentication {
     pub data: Option<Bytes>,
 }
 
-/// AUTH (MQTT 3.15), version 5 only.
+/// AUTH (MQTT 3.15). MQTT 5.0 only.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Auth {
     /// Success, Continue authentication or Re-authenticate.
@@ -29,8 +29,11 @@ pub struct Auth {
 }
 
 impl Authentication {
-    /// [`Fault::AuthenticationMethod`] for data without a method.
-    pub(super) fn join(method: Option<Text>, data: Option<Bytes>) -> Result<Option<Authentication>, Fault> {
+    /// Fails with [`Fault::AuthenticationMethod`] if there is data but no method.
+    pub(super) fn from_parts(
+        method: Option<Text>,
+        data: Option<Bytes>,
+    ) -> Result<Option<Authentication>, Fault> {
         match (method, data) {
             (Some(method), data) => Ok(Some(Authentication { method, data })),
             (None, Some(_)) => Err(Fault::AuthenticationMethod),
@@ -43,13 +46,14 @@ impl Authentication {
         list: &mut PropertyWriter<'_>,
     ) -> Result<(), EncodeError> {
         let Some(this) = this else { return Ok(()) };
-        list.string(Id::AuthenticationMethod, Some(&this.method));
-        list.binary(Id::AuthenticationData, this.data.as_ref())
+        list.string(PropertyId::AuthenticationMethod, Some(&this.method));
+        list.binary(PropertyId::AuthenticationData, this.data.as_ref())
     }
 }
 
 impl Auth {
-    /// Only the reason Success without properties may be left out (3.15.2.1); the method must stand otherwise (3.15.2.2.2).
+    /// An empty body means Success without properties (3.15.2.1). Any other AUTH must include the method
+    /// (3.15.2.2.2).
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Auth, Fault> {
         if reader.is_empty() {
             let properties = AckProperties::default();
@@ -57,22 +61,22 @@ impl Auth {
         }
         let reason = read_reason(PacketType::Auth, reader)?;
         let mut list = PropertyReader::new(reader)?;
-        let mut users = Runs::new(list.frame());
+        let mut users = RangeCollector::new(list.frame());
         let (mut method, mut data, mut reason_string) = (None, None, None);
         while let Some(id) = list.next()? {
             match id {
-                Id::AuthenticationMethod => method = Some(list.string()?),
-                Id::AuthenticationData => data = Some(list.binary()?),
-                Id::ReasonString => reason_string = Some(list.string()?),
-                Id::UserProperty => users.add(list.user_property()?),
+                PropertyId::AuthenticationMethod => method = Some(list.string()?),
+                PropertyId::AuthenticationData => data = Some(list.binary()?),
+                PropertyId::ReasonString => reason_string = Some(list.string()?),
+                PropertyId::UserProperty => users.add(list.user_property()?),
                 _ => return Err(Fault::Property),
             }
         }
-        let authentication = Authentication::join(method, data)?;
+        let authentication = Authentication::from_parts(method, data)?;
         if authentication.is_none() {
             return Err(Fault::AuthenticationMethod);
         }
-        let properties = AckProperties { reason_string, user_properties: UserProperties::from_runs(users) };
+        let properties = AckProperties { reason_string, user_properties: UserProperties::from_ranges(users) };
         Ok(Auth { reason, authentication, properties })
     }
 

@@ -6,7 +6,7 @@ use super::PacketType;
 use super::ack::{check_reason, read_reason};
 use super::auth::Authentication;
 use crate::error::{EncodeError, Fault};
-use crate::properties::{Id, PropertyReader, PropertyWriter, Runs, UserProperties};
+use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::qos::QoS;
 use crate::reason::{ConnectReturnCode, ReasonCode};
 use crate::text::{ClientId, Text};
@@ -16,42 +16,42 @@ use crate::wire::{Reader, put_prefixed};
 /// CONNACK (MQTT 3.2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnAck {
-    /// Session Present; only with Success ([MQTT-3.2.2-6]). 3.1 has no such flag.
+    /// Session Present. Allowed only with Success ([MQTT-3.2.2-6]). MQTT 3.1 has no such flag.
     pub session_present: bool,
-    /// Before version 5 it goes out as [`ReasonCode::to_v3`] says.
+    /// Reason code. Before MQTT 5.0 it is encoded with [`ReasonCode::to_v3`].
     pub reason: ReasonCode,
-    /// Version 5 only.
+    /// Properties. MQTT 5.0 only.
     pub properties: Box<ConnAckProperties>,
 }
 
 /// Properties of CONNACK (MQTT 3.2.2.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnAckProperties {
-    /// Session Expiry Interval in seconds; absent is what the client asked for.
+    /// Session Expiry Interval in seconds. If absent, the client's value applies.
     pub session_expiry_s: Option<u32>,
-    /// Receive Maximum; absent is 65,535.
+    /// Receive Maximum. Defaults to 65,535.
     pub receive_max: Option<NonZeroU16>,
-    /// Maximum QoS: QoS 0 or 1; absent ([`QoS::ExactlyOnce`]) is 2.
+    /// Maximum QoS. Only 0 and 1 are encoded; an absent property means [`QoS::ExactlyOnce`].
     pub qos_max: QoS,
-    /// Retain Available; absent is true.
+    /// Retain Available. Defaults to true.
     pub retain_available: bool,
-    /// Maximum Packet Size in bytes; absent is no limit.
+    /// Maximum Packet Size in bytes. If absent, there is no limit.
     pub packet_size_max: Option<NonZeroU32>,
-    /// Assigned Client Identifier, for a client that came without.
+    /// Assigned Client Identifier, for a client that connected with an empty one.
     pub assigned_client_id: Option<ClientId>,
-    /// Topic Alias Maximum; 0 is no alias.
+    /// Topic Alias Maximum. 0 disables aliases.
     pub topic_alias_max: u16,
     /// Reason String.
     pub reason_string: Option<Text>,
     /// User Properties.
     pub user_properties: UserProperties,
-    /// Wildcard Subscription Available; absent is true.
+    /// Wildcard Subscription Available. Defaults to true.
     pub wildcard_subscription_available: bool,
-    /// Subscription Identifiers Available; absent is true.
+    /// Subscription Identifiers Available. Defaults to true.
     pub subscription_id_available: bool,
-    /// Shared Subscription Available; absent is true.
+    /// Shared Subscription Available. Defaults to true.
     pub shared_subscription_available: bool,
-    /// Server Keep Alive in seconds: outranks the client's.
+    /// Server Keep Alive in seconds. Overrides the client's Keep Alive.
     pub server_keepalive_s: Option<u16>,
     /// Response Information.
     pub response_information: Option<Text>,
@@ -85,7 +85,7 @@ impl Default for ConnAckProperties {
 }
 
 impl ConnAck {
-    /// A CONNACK without session and properties.
+    /// Creates a CONNACK without Session Present and without properties.
     pub fn new(reason: ReasonCode) -> ConnAck {
         ConnAck { session_present: false, reason, properties: Box::default() }
     }
@@ -128,38 +128,42 @@ impl ConnAck {
 impl ConnAckProperties {
     fn read(reader: &mut Reader<'_>) -> Result<ConnAckProperties, Fault> {
         let mut list = PropertyReader::new(reader)?;
-        let mut users = Runs::new(list.frame());
+        let mut users = RangeCollector::new(list.frame());
         let mut properties = ConnAckProperties::default();
         let (mut method, mut data) = (None, None);
         while let Some(id) = list.next()? {
             match id {
-                Id::UserProperty => users.add(list.user_property()?),
-                Id::AuthenticationMethod => method = Some(list.string()?),
-                Id::AuthenticationData => data = Some(list.binary()?),
+                PropertyId::UserProperty => users.add(list.user_property()?),
+                PropertyId::AuthenticationMethod => method = Some(list.string()?),
+                PropertyId::AuthenticationData => data = Some(list.binary()?),
                 id => properties.read_one(id, &mut list)?,
             }
         }
-        properties.authentication = Authentication::join(method, data)?;
-        properties.user_properties = UserProperties::from_runs(users);
+        properties.authentication = Authentication::from_parts(method, data)?;
+        properties.user_properties = UserProperties::from_ranges(users);
         Ok(properties)
     }
 
-    fn read_one(&mut self, id: Id, list: &mut PropertyReader<'_>) -> Result<(), Fault> {
+    fn read_one(&mut self, id: PropertyId, list: &mut PropertyReader<'_>) -> Result<(), Fault> {
         match id {
-            Id::SessionExpiryInterval => self.session_expiry_s = Some(list.u32()?),
-            Id::ReceiveMaximum => self.receive_max = Some(list.nonzero_u16()?),
-            Id::MaximumQoS => self.qos_max = if list.flag()? { QoS::AtLeastOnce } else { QoS::AtMostOnce },
-            Id::RetainAvailable => self.retain_available = list.flag()?,
-            Id::MaximumPacketSize => self.packet_size_max = Some(list.nonzero_u32()?),
-            Id::AssignedClientIdentifier => self.assigned_client_id = Some(list.string()?),
-            Id::TopicAliasMaximum => self.topic_alias_max = list.u16()?,
-            Id::ReasonString => self.reason_string = Some(list.string()?),
-            Id::WildcardSubscriptionAvailable => self.wildcard_subscription_available = list.flag()?,
-            Id::SubscriptionIdentifierAvailable => self.subscription_id_available = list.flag()?,
-            Id::SharedSubscriptionAvailable => self.shared_subscription_available = list.flag()?,
-            Id::ServerKeepAlive => self.server_keepalive_s = Some(list.u16()?),
-            Id::ResponseInformation => self.response_information = Some(list.string()?),
-            Id::ServerReference => self.server_reference = Some(list.string()?),
+            PropertyId::SessionExpiryInterval => self.session_expiry_s = Some(list.u32()?),
+            PropertyId::ReceiveMaximum => self.receive_max = Some(list.nonzero_u16()?),
+            PropertyId::MaximumQoS => {
+                self.qos_max = if list.flag()? { QoS::AtLeastOnce } else { QoS::AtMostOnce }
+            }
+            PropertyId::RetainAvailable => self.retain_available = list.flag()?,
+            PropertyId::MaximumPacketSize => self.packet_size_max = Some(list.nonzero_u32()?),
+            PropertyId::AssignedClientIdentifier => self.assigned_client_id = Some(list.string()?),
+            PropertyId::TopicAliasMaximum => self.topic_alias_max = list.u16()?,
+            PropertyId::ReasonString => self.reason_string = Some(list.string()?),
+            PropertyId::WildcardSubscriptionAvailable => {
+                self.wildcard_subscription_available = list.flag()?
+            }
+            PropertyId::SubscriptionIdentifierAvailable => self.subscription_id_available = list.flag()?,
+            PropertyId::SharedSubscriptionAvailable => self.shared_subscription_available = list.flag()?,
+            PropertyId::ServerKeepAlive => self.server_keepalive_s = Some(list.u16()?),
+            PropertyId::ResponseInformation => self.response_information = Some(list.string()?),
+            PropertyId::ServerReference => self.server_reference = Some(list.string()?),
             _ => return Err(Fault::Property),
         }
         Ok(())
@@ -168,20 +172,23 @@ impl ConnAckProperties {
     fn write(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
         put_prefixed(out, |out| {
             let mut list = PropertyWriter::new(out);
-            list.u32(Id::SessionExpiryInterval, self.session_expiry_s);
-            list.u16(Id::ReceiveMaximum, self.receive_max.map(NonZeroU16::get));
-            list.u8(Id::MaximumQoS, (self.qos_max < QoS::ExactlyOnce).then_some(self.qos_max as u8));
-            list.flag(Id::RetainAvailable, self.retain_available, true);
-            list.u32(Id::MaximumPacketSize, self.packet_size_max.map(NonZeroU32::get));
-            list.string(Id::AssignedClientIdentifier, self.assigned_client_id.as_ref());
-            list.u16(Id::TopicAliasMaximum, (self.topic_alias_max > 0).then_some(self.topic_alias_max));
-            list.string(Id::ReasonString, self.reason_string.as_ref());
-            list.flag(Id::WildcardSubscriptionAvailable, self.wildcard_subscription_available, true);
-            list.flag(Id::SubscriptionIdentifierAvailable, self.subscription_id_available, true);
-            list.flag(Id::SharedSubscriptionAvailable, self.shared_subscription_available, true);
-            list.u16(Id::ServerKeepAlive, self.server_keepalive_s);
-            list.string(Id::ResponseInformation, self.response_information.as_ref());
-            list.string(Id::ServerReference, self.server_reference.as_ref());
+            list.u32(PropertyId::SessionExpiryInterval, self.session_expiry_s);
+            list.u16(PropertyId::ReceiveMaximum, self.receive_max.map(NonZeroU16::get));
+            list.u8(PropertyId::MaximumQoS, (self.qos_max < QoS::ExactlyOnce).then_some(self.qos_max as u8));
+            list.flag(PropertyId::RetainAvailable, self.retain_available, true);
+            list.u32(PropertyId::MaximumPacketSize, self.packet_size_max.map(NonZeroU32::get));
+            list.string(PropertyId::AssignedClientIdentifier, self.assigned_client_id.as_ref());
+            list.u16(
+                PropertyId::TopicAliasMaximum,
+                (self.topic_alias_max > 0).then_some(self.topic_alias_max),
+            );
+            list.string(PropertyId::ReasonString, self.reason_string.as_ref());
+            list.flag(PropertyId::WildcardSubscriptionAvailable, self.wildcard_subscription_available, true);
+            list.flag(PropertyId::SubscriptionIdentifierAvailable, self.subscription_id_available, true);
+            list.flag(PropertyId::SharedSubscriptionAvailable, self.shared_subscription_available, true);
+            list.u16(PropertyId::ServerKeepAlive, self.server_keepalive_s);
+            list.string(PropertyId::ResponseInformation, self.response_information.as_ref());
+            list.string(PropertyId::ServerReference, self.server_reference.as_ref());
             Authentication::put(self.authentication.as_ref(), &mut list)?;
             self.user_properties.write(&mut list);
             Ok(())

@@ -6,47 +6,47 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::auth::Authentication;
 use super::will::Will;
 use crate::error::{EncodeError, Fault};
-use crate::properties::{Id, PropertyReader, PropertyWriter, Runs, UserProperties};
+use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::qos::QoS;
 use crate::text::{ClientId, Text};
 use crate::version::Version;
 use crate::wire::{Reader, put_binary, put_prefixed, put_string};
 
-/// CONNECT (MQTT 3.1). `Debug` shows no password.
+/// CONNECT (MQTT 3.1). The `Debug` output hides the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Connect {
-    /// From Protocol Name and Protocol Version; all later packets of the connection follow it.
+    /// The version given by Protocol Name and Protocol Version. All later packets on the connection use it.
     pub version: Version,
-    /// Clean Start; before version 5 Clean Session.
+    /// Clean Start, called Clean Session before MQTT 5.0.
     pub clean_start: bool,
-    /// Keep Alive in seconds; 0 is none.
+    /// Keep Alive in seconds. 0 disables it.
     pub keepalive_s: u16,
-    /// May be empty.
+    /// Client Identifier. May be empty.
     pub client_id: ClientId,
     /// Will Message.
     pub will: Option<Will>,
     /// User Name.
     pub username: Option<Text>,
-    /// Password, at most 65,535 bytes; before version 5 only with a user name.
+    /// Password, at most 65,535 bytes. Before MQTT 5.0 it requires a user name.
     pub password: Option<Bytes>,
-    /// Version 5 only.
+    /// Properties. MQTT 5.0 only.
     pub properties: ConnectProperties,
 }
 
 /// Properties of CONNECT (MQTT 3.1.2.11).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectProperties {
-    /// Session Expiry Interval in seconds; absent is 0, `u32::MAX` is never.
+    /// Session Expiry Interval in seconds. Defaults to 0; `u32::MAX` means that the session never expires.
     pub session_expiry_s: Option<u32>,
-    /// Receive Maximum; absent is 65,535.
+    /// Receive Maximum. Defaults to 65,535.
     pub receive_max: Option<NonZeroU16>,
-    /// Maximum Packet Size in bytes; absent is no limit.
+    /// Maximum Packet Size in bytes. If absent, there is no limit.
     pub packet_size_max: Option<NonZeroU32>,
-    /// Topic Alias Maximum; 0 is no alias.
+    /// Topic Alias Maximum. 0 disables aliases.
     pub topic_alias_max: u16,
     /// Request Response Information.
     pub request_response_information: bool,
-    /// Request Problem Information; absent is true.
+    /// Request Problem Information. Defaults to true.
     pub request_problem_information: bool,
     /// User Properties.
     pub user_properties: UserProperties,
@@ -70,7 +70,7 @@ impl Default for ConnectProperties {
 }
 
 impl Connect {
-    /// A CONNECT with a clean start, without keepalive, will and credentials.
+    /// Creates a CONNECT with Clean Start set, and no keep alive, will or credentials.
     pub fn new(version: Version, client_id: ClientId) -> Connect {
         Connect {
             version,
@@ -96,7 +96,8 @@ impl Connect {
             Some((qos, retain)) => Some(Will::read(qos, retain, reader, version)?),
             None => None,
         };
-        // In 3.1 the remaining length outranks these two flags: the fields may be missing (3.1, section 3.1).
+        // In MQTT 3.1, Remaining Length takes precedence over these two flags, so the fields may be missing
+        // even if the flags are set (MQTT 3.1, section 3.1).
         let present =
             |flag: bool, reader: &Reader<'_>| flag && (version != Version::V31 || !reader.is_empty());
         let username = if present(flags.username, reader) { Some(reader.string()?) } else { None };
@@ -144,7 +145,7 @@ struct Flags {
 
 impl Flags {
     fn read(bits: u8, version: Version) -> Result<Flags, Fault> {
-        // 3.1 leaves the reserved bit and the will's bits without a will open.
+        // MQTT 3.1 does not constrain the reserved bit, or Will QoS and Will Retain when there is no will.
         let strict = version != Version::V31;
         if strict && bits & 0x01 != 0 {
             return Err(Fault::ConnectFlags);
@@ -168,37 +169,44 @@ impl Flags {
 impl ConnectProperties {
     fn read(reader: &mut Reader<'_>) -> Result<ConnectProperties, Fault> {
         let mut list = PropertyReader::new(reader)?;
-        let mut users = Runs::new(list.frame());
+        let mut users = RangeCollector::new(list.frame());
         let mut properties = ConnectProperties::default();
         let (mut method, mut data) = (None, None);
         while let Some(id) = list.next()? {
             match id {
-                Id::SessionExpiryInterval => properties.session_expiry_s = Some(list.u32()?),
-                Id::ReceiveMaximum => properties.receive_max = Some(list.nonzero_u16()?),
-                Id::MaximumPacketSize => properties.packet_size_max = Some(list.nonzero_u32()?),
-                Id::TopicAliasMaximum => properties.topic_alias_max = list.u16()?,
-                Id::RequestResponseInformation => properties.request_response_information = list.flag()?,
-                Id::RequestProblemInformation => properties.request_problem_information = list.flag()?,
-                Id::UserProperty => users.add(list.user_property()?),
-                Id::AuthenticationMethod => method = Some(list.string()?),
-                Id::AuthenticationData => data = Some(list.binary()?),
+                PropertyId::SessionExpiryInterval => properties.session_expiry_s = Some(list.u32()?),
+                PropertyId::ReceiveMaximum => properties.receive_max = Some(list.nonzero_u16()?),
+                PropertyId::MaximumPacketSize => properties.packet_size_max = Some(list.nonzero_u32()?),
+                PropertyId::TopicAliasMaximum => properties.topic_alias_max = list.u16()?,
+                PropertyId::RequestResponseInformation => {
+                    properties.request_response_information = list.flag()?
+                }
+                PropertyId::RequestProblemInformation => {
+                    properties.request_problem_information = list.flag()?
+                }
+                PropertyId::UserProperty => users.add(list.user_property()?),
+                PropertyId::AuthenticationMethod => method = Some(list.string()?),
+                PropertyId::AuthenticationData => data = Some(list.binary()?),
                 _ => return Err(Fault::Property),
             }
         }
-        properties.authentication = Authentication::join(method, data)?;
-        properties.user_properties = UserProperties::from_runs(users);
+        properties.authentication = Authentication::from_parts(method, data)?;
+        properties.user_properties = UserProperties::from_ranges(users);
         Ok(properties)
     }
 
     fn write(&self, out: &mut BytesMut) -> Result<(), EncodeError> {
         put_prefixed(out, |out| {
             let mut list = PropertyWriter::new(out);
-            list.u32(Id::SessionExpiryInterval, self.session_expiry_s);
-            list.u16(Id::ReceiveMaximum, self.receive_max.map(NonZeroU16::get));
-            list.u32(Id::MaximumPacketSize, self.packet_size_max.map(NonZeroU32::get));
-            list.u16(Id::TopicAliasMaximum, (self.topic_alias_max > 0).then_some(self.topic_alias_max));
-            list.flag(Id::RequestResponseInformation, self.request_response_information, false);
-            list.flag(Id::RequestProblemInformation, self.request_problem_information, true);
+            list.u32(PropertyId::SessionExpiryInterval, self.session_expiry_s);
+            list.u16(PropertyId::ReceiveMaximum, self.receive_max.map(NonZeroU16::get));
+            list.u32(PropertyId::MaximumPacketSize, self.packet_size_max.map(NonZeroU32::get));
+            list.u16(
+                PropertyId::TopicAliasMaximum,
+                (self.topic_alias_max > 0).then_some(self.topic_alias_max),
+            );
+            list.flag(PropertyId::RequestResponseInformation, self.request_response_information, false);
+            list.flag(PropertyId::RequestProblemInformation, self.request_problem_information, true);
             Authentication::put(self.authentication.as_ref(), &mut list)?;
             self.user_properties.write(&mut list);
             Ok(())
@@ -206,8 +214,8 @@ impl ConnectProperties {
     }
 }
 
-/// Protocol Name and Protocol Version, the first fields of the variable header.
-pub(crate) fn peek_version(reader: &mut Reader<'_>) -> Result<Version, Fault> {
+/// Reads Protocol Name and Protocol Version, the first fields of the variable header.
+pub(crate) fn read_version(reader: &mut Reader<'_>) -> Result<Version, Fault> {
     let name = reader.raw()?;
     let known = [Version::V31, Version::V311, Version::V5];
     if !known.iter().any(|version| version.name().as_bytes() == name) {

@@ -3,35 +3,36 @@ use bytes::{BufMut, BytesMut};
 use super::PacketType;
 use super::ack::{AckProperties, check_reason, read_reason};
 use crate::error::{EncodeError, Fault};
-use crate::properties::{Id, PropertyReader, PropertyWriter, Runs, UserProperties};
+use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::reason::ReasonCode;
 use crate::text::Text;
 use crate::version::Version;
 use crate::wire::{Reader, put_prefixed};
 
-/// DISCONNECT (MQTT 3.14). Before version 5 it is the client's and empty.
+/// DISCONNECT (MQTT 3.14). Before MQTT 5.0, only clients send it and it has no body.
 ///
-/// Which codes and properties each side may send is the session's to check.
+/// The session, not the codec, checks which reason codes and properties each side may send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Disconnect {
-    /// Why.
+    /// Disconnect Reason Code.
     pub reason: ReasonCode,
-    /// Session Expiry Interval in seconds, from a client; `u32::MAX` is never.
+    /// Session Expiry Interval in seconds, sent only by clients. `u32::MAX` means that the session never
+    /// expires.
     pub session_expiry_s: Option<u32>,
-    /// Server Reference, from a server.
+    /// Server Reference, sent only by servers.
     pub server_reference: Option<Text>,
     /// Reason String and User Properties.
     pub properties: AckProperties,
 }
 
 impl Disconnect {
-    /// A DISCONNECT without properties.
+    /// Creates a DISCONNECT without properties.
     pub fn new(reason: ReasonCode) -> Disconnect {
         let properties = AckProperties::default();
         Disconnect { reason, session_expiry_s: None, server_reference: None, properties }
     }
 
-    /// Reason and properties may be left out from the end (3.14.2.1, 3.14.2.2.1).
+    /// The sender may omit the properties, or both the reason code and the properties (3.14.2.1, 3.14.2.2.1).
     pub(crate) fn read(reader: &mut Reader<'_>, version: Version) -> Result<Disconnect, Fault> {
         let mut packet = Disconnect::new(ReasonCode::Success);
         if version.is_v5() && !reader.is_empty() {
@@ -45,17 +46,17 @@ impl Disconnect {
 
     fn read_properties(&mut self, reader: &mut Reader<'_>) -> Result<(), Fault> {
         let mut list = PropertyReader::new(reader)?;
-        let mut users = Runs::new(list.frame());
+        let mut users = RangeCollector::new(list.frame());
         while let Some(id) = list.next()? {
             match id {
-                Id::SessionExpiryInterval => self.session_expiry_s = Some(list.u32()?),
-                Id::ServerReference => self.server_reference = Some(list.string()?),
-                Id::ReasonString => self.properties.reason_string = Some(list.string()?),
-                Id::UserProperty => users.add(list.user_property()?),
+                PropertyId::SessionExpiryInterval => self.session_expiry_s = Some(list.u32()?),
+                PropertyId::ServerReference => self.server_reference = Some(list.string()?),
+                PropertyId::ReasonString => self.properties.reason_string = Some(list.string()?),
+                PropertyId::UserProperty => users.add(list.user_property()?),
                 _ => return Err(Fault::Property),
             }
         }
-        self.properties.user_properties = UserProperties::from_runs(users);
+        self.properties.user_properties = UserProperties::from_ranges(users);
         Ok(())
     }
 
@@ -75,8 +76,8 @@ impl Disconnect {
         }
         put_prefixed(out, |out| {
             let mut list = PropertyWriter::new(out);
-            list.u32(Id::SessionExpiryInterval, self.session_expiry_s);
-            list.string(Id::ServerReference, self.server_reference.as_ref());
+            list.u32(PropertyId::SessionExpiryInterval, self.session_expiry_s);
+            list.string(PropertyId::ServerReference, self.server_reference.as_ref());
             self.properties.put(&mut list);
             Ok(())
         })

@@ -1,4 +1,5 @@
-//! The control packets (MQTT 3): one file a packet or family, its type, reading and writing side by side.
+//! The control packets (MQTT chapter 3). Each file holds the type, decoder and encoder of one packet or
+//! family of packets.
 
 mod ack;
 mod auth;
@@ -20,46 +21,46 @@ pub use suback::{SubAck, UnsubAck};
 pub use subscribe::{RetainHandling, Subscribe, SubscribeOptions, Subscription, Unsubscribe};
 pub use will::Will;
 
-pub(crate) use connect::peek_version;
-pub(crate) use publish::{bounded, first_byte};
+pub(crate) use connect::read_version;
+pub(crate) use publish::{checked_len, first_byte};
 
 /// A control packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Packet {
-    /// 3.1: the client's first packet.
+    /// Connection request (3.1).
     Connect(Box<Connect>),
-    /// 3.2: the server's answer to CONNECT.
+    /// Connection acknowledgement (3.2).
     ConnAck(ConnAck),
-    /// 3.3: a message.
+    /// An application message (3.3).
     Publish(Publish),
-    /// 3.4: answers a PUBLISH of QoS 1.
+    /// Acknowledgement of a QoS 1 PUBLISH (3.4).
     PubAck(Ack),
-    /// 3.5: QoS 2, received.
+    /// Publish received: the first QoS 2 acknowledgement (3.5).
     PubRec(Ack),
-    /// 3.6: QoS 2, release.
+    /// Publish release: the response to PUBREC (3.6).
     PubRel(Ack),
-    /// 3.7: QoS 2, complete.
+    /// Publish complete: the response to PUBREL (3.7).
     PubComp(Ack),
-    /// 3.8: asks for topics.
+    /// Subscribe request (3.8).
     Subscribe(Subscribe),
-    /// 3.9: answers SUBSCRIBE.
+    /// Subscribe acknowledgement (3.9).
     SubAck(SubAck),
-    /// 3.10: gives topics up.
+    /// Unsubscribe request (3.10).
     Unsubscribe(Unsubscribe),
-    /// 3.11: answers UNSUBSCRIBE.
+    /// Unsubscribe acknowledgement (3.11).
     UnsubAck(UnsubAck),
-    /// 3.12: are you there?
+    /// Ping request (3.12).
     PingReq,
-    /// 3.13: yes.
+    /// Ping response (3.13).
     PingResp,
-    /// 3.14: the last packet.
+    /// Disconnect notification (3.14).
     Disconnect(Disconnect),
-    /// 3.15: enhanced authentication; version 5 only.
+    /// Enhanced authentication exchange (3.15). MQTT 5.0 only.
     Auth(Auth),
 }
 
 impl Packet {
-    /// The type in its fixed header.
+    /// Returns the packet type, as encoded in the fixed header.
     pub const fn packet_type(&self) -> PacketType {
         match self {
             Packet::Connect(_) => PacketType::Connect,
@@ -84,7 +85,7 @@ impl Packet {
 /// Control packet types (2.1.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-#[expect(missing_docs, reason = "the names are the standard's, explained at Packet")]
+#[expect(missing_docs, reason = "the variants are documented on Packet")]
 pub enum PacketType {
     Connect = 1,
     ConnAck = 2,
@@ -104,7 +105,7 @@ pub enum PacketType {
 }
 
 impl PacketType {
-    /// The type that the first byte of a packet names; `None` for the reserved type 0.
+    /// Returns the type encoded in the first byte of a packet, or `None` for the reserved type 0.
     pub const fn of(first: u8) -> Option<PacketType> {
         Some(match first >> 4 {
             1 => PacketType::Connect,
@@ -126,7 +127,8 @@ impl PacketType {
         })
     }
 
-    /// The flags that the fixed header must show ([MQTT-2.1.3-1]); PUBLISH has its own.
+    /// Returns the required flags of the fixed header ([MQTT-2.1.3-1]). Does not apply to PUBLISH, whose
+    /// flags vary.
     pub(crate) const fn flags(self) -> u8 {
         match self {
             PacketType::PubRel | PacketType::Subscribe | PacketType::Unsubscribe => 0b0010,

@@ -2,7 +2,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::error::{EncodeError, Fault};
 use crate::ids::{PacketId, SubscriptionId, TopicAlias};
-use crate::properties::{Forwarded, Id, PayloadFormat, PropertyReader, PropertyWriter, Runs};
+use crate::properties::{
+    Forwarded, PayloadFormat, PropertyId, PropertyReader, PropertyWriter, RangeCollector,
+};
 use crate::qos::QoS;
 use crate::topic::Topic;
 use crate::version::Version;
@@ -11,17 +13,17 @@ use crate::wire::{Reader, put_string, put_varint, varint_len};
 /// PUBLISH (MQTT 3.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// DUP: this may be a second delivery. Never with QoS 0 ([MQTT-3.3.1-2]).
+    /// DUP: the packet may be a retransmission. Never set with QoS 0 ([MQTT-3.3.1-2]).
     pub dup: bool,
-    /// Delivery promise.
+    /// Quality of service.
     pub qos: QoS,
     /// RETAIN.
     pub retain: bool,
-    /// Topic Name; [`Topic::unnamed`] only with a Topic Alias.
+    /// Topic Name. May be [`Topic::unnamed`] only if there is a Topic Alias.
     pub topic: Topic,
-    /// Given exactly when QoS is above 0 ([MQTT-2.2.1-2], [MQTT-2.2.1-3]).
+    /// Packet Identifier. Present if and only if the QoS is 1 or 2 ([MQTT-2.2.1-2], [MQTT-2.2.1-3]).
     pub packet_id: Option<PacketId>,
-    /// Version 5 only.
+    /// Properties. MQTT 5.0 only.
     pub properties: PublishProperties,
     /// Application Message.
     pub payload: Bytes,
@@ -30,18 +32,19 @@ pub struct Publish {
 /// Properties of a PUBLISH or a will (MQTT 3.3.2.3, 3.1.3.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PublishProperties {
-    /// Message Expiry Interval in seconds; 0 is legal.
+    /// Message Expiry Interval in seconds. 0 is valid.
     pub expiry_s: Option<u32>,
-    /// Topic Alias; never in a will.
+    /// Topic Alias. Not allowed in a will.
     pub topic_alias: Option<TopicAlias>,
-    /// Subscription Identifiers, from a server only ([MQTT-3.3.4-6]); never in a will.
+    /// Subscription Identifiers, sent only by servers ([MQTT-3.3.4-6]). Not allowed in a will.
     pub subscription_ids: Vec<SubscriptionId>,
-    /// The properties that travel with the message as they are.
+    /// The properties that the server forwards unaltered.
     pub forwarded: Forwarded,
 }
 
 impl Publish {
-    /// Whether the payload is what the Payload Format Indicator says; looking is optional ([MQTT-3.3.2-4]).
+    /// Returns whether the payload conforms to the Payload Format Indicator. The standard makes this check
+    /// optional ([MQTT-3.3.2-4]).
     pub fn payload_matches_format(&self) -> bool {
         match self.properties.forwarded.payload_format() {
             PayloadFormat::Bytes => true,
@@ -53,7 +56,7 @@ impl Publish {
         let qos = QoS::try_from(flags >> 1 & 0x03)?;
         let mut dup = flags & 0x08 != 0;
         if dup && qos == QoS::AtMostOnce {
-            // 3.1 gives the flag no meaning there and does not forbid it.
+            // MQTT 3.1 does not forbid DUP with QoS 0 and gives it no meaning.
             if version != Version::V31 {
                 return Err(Fault::Dup);
             }
@@ -73,16 +76,17 @@ impl Publish {
         Ok(Publish { dup, qos, retain: flags & 0x01 != 0, topic, packet_id, properties, payload })
     }
 
-    /// The whole packet. Measured first, unlike the other packets: the payload is not to be moved twice.
+    /// Appends the whole packet. Unlike other packets, PUBLISH is measured first so that the payload is
+    /// copied only once.
     pub(crate) fn write(&self, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
         self.check(version)?;
         let properties = self.properties.len();
         let mut len = 2 + self.topic.len() + self.payload.len();
         len += if self.packet_id.is_some() { 2 } else { 0 };
         if version.is_v5() {
-            len += properties + varint_len(bounded(properties)?);
+            len += properties + varint_len(checked_len(properties)?);
         }
-        let len = bounded(len)?;
+        let len = checked_len(len)?;
         out.reserve(1 + varint_len(len) + len as usize);
         out.put_u8(first_byte(self.dup, self.qos, self.retain));
         put_varint(out, len);
@@ -91,7 +95,7 @@ impl Publish {
             out.put_u16(id.get());
         }
         if version.is_v5() {
-            put_varint(out, bounded(properties)?);
+            put_varint(out, checked_len(properties)?);
             self.properties.put(&mut PropertyWriter::new(out));
         }
         out.put_slice(&self.payload);
@@ -120,22 +124,24 @@ impl PublishProperties {
         if list.is_empty() {
             return Ok(properties);
         }
-        let mut forwarded = Runs::new(list.frame());
+        let mut forwarded = RangeCollector::new(list.frame());
         while let Some(id) = list.next()? {
             match id {
-                Id::MessageExpiryInterval => properties.expiry_s = Some(list.u32()?),
-                Id::TopicAlias => {
+                PropertyId::MessageExpiryInterval => properties.expiry_s = Some(list.u32()?),
+                PropertyId::TopicAlias => {
                     properties.topic_alias = Some(TopicAlias::new(list.u16()?).ok_or(Fault::TopicAlias)?);
                 }
-                Id::SubscriptionIdentifier => properties.subscription_ids.push(list.subscription_id()?),
+                PropertyId::SubscriptionIdentifier => {
+                    properties.subscription_ids.push(list.subscription_id()?)
+                }
                 id => forwarded.add(list.forwarded(id)?),
             }
         }
-        properties.forwarded = Forwarded::from_runs(forwarded);
+        properties.forwarded = Forwarded::from_ranges(forwarded);
         Ok(properties)
     }
 
-    /// Length in bytes on the wire.
+    /// Returns the encoded length in bytes.
     pub(crate) fn len(&self) -> usize {
         let ids: usize = self.subscription_ids.iter().map(|id| 1 + varint_len(id.get())).sum();
         let expiry = if self.expiry_s.is_some() { 5 } else { 0 };
@@ -144,8 +150,8 @@ impl PublishProperties {
     }
 
     pub(crate) fn put(&self, list: &mut PropertyWriter<'_>) {
-        list.u32(Id::MessageExpiryInterval, self.expiry_s);
-        list.u16(Id::TopicAlias, self.topic_alias.map(TopicAlias::get));
+        list.u32(PropertyId::MessageExpiryInterval, self.expiry_s);
+        list.u16(PropertyId::TopicAlias, self.topic_alias.map(TopicAlias::get));
         for &id in &self.subscription_ids {
             list.subscription_id(id);
         }
@@ -153,13 +159,13 @@ impl PublishProperties {
     }
 }
 
-/// The first byte of a PUBLISH.
+/// Returns the first byte of the fixed header of a PUBLISH.
 pub(crate) fn first_byte(dup: bool, qos: QoS, retain: bool) -> u8 {
     0x30 | u8::from(dup) << 3 | (qos as u8) << 1 | u8::from(retain)
 }
 
-/// A length that a Variable Byte Integer can hold.
-pub(crate) fn bounded(len: usize) -> Result<u32, EncodeError> {
+/// Checks that `len` fits in a Variable Byte Integer.
+pub(crate) fn checked_len(len: usize) -> Result<u32, EncodeError> {
     let len = u32::try_from(len).ok().filter(|&len| len <= crate::wire::VARINT_MAX);
     len.ok_or(EncodeError::PacketTooLarge)
 }

@@ -11,22 +11,23 @@ use crate::wire::Reader;
 /// SUBACK (MQTT 3.9).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubAck {
-    /// The SUBSCRIBE that is answered.
+    /// Identifier of the SUBSCRIBE being acknowledged.
     pub packet_id: PacketId,
-    /// One for each filter, in order ([MQTT-3.9.3-1]). Before version 5 every failure goes out as 0x80.
+    /// One reason code per filter, in request order ([MQTT-3.9.3-1]). Before MQTT 5.0, every failure is
+    /// encoded as 0x80.
     pub reasons: Vec<ReasonCode>,
-    /// Version 5 only.
+    /// Properties. MQTT 5.0 only.
     pub properties: AckProperties,
 }
 
 /// UNSUBACK (MQTT 3.11).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnsubAck {
-    /// The UNSUBSCRIBE that is answered.
+    /// Identifier of the UNSUBSCRIBE being acknowledged.
     pub packet_id: PacketId,
-    /// One for each filter, in order ([MQTT-3.11.3-1]); before version 5 there are none on the wire.
+    /// One reason code per filter, in request order ([MQTT-3.11.3-1]). Not encoded before MQTT 5.0.
     pub reasons: Vec<ReasonCode>,
-    /// Version 5 only.
+    /// Properties. MQTT 5.0 only.
     pub properties: AckProperties,
 }
 
@@ -38,7 +39,7 @@ impl SubAck {
             return Ok(SubAck { packet_id, reasons: read_reasons(PacketType::SubAck, reader)?, properties });
         }
         let reasons = read_reasons(PacketType::SubAck, reader)?;
-        // 3.1.1 knows the three levels and 0x80 ([MQTT-3.9.3-2] of 3.1.1).
+        // MQTT 3.1.1 allows only the three QoS levels and 0x80 (MQTT 3.1.1 [MQTT-3.9.3-2]).
         if reasons.iter().any(|&reason| reason > ReasonCode::UnspecifiedError) {
             return Err(Fault::ReasonCode);
         }
@@ -51,9 +52,9 @@ impl SubAck {
             self.properties.write(out)?;
             return write_reasons(PacketType::SubAck, &self.reasons, out);
         }
-        let coarse =
+        let to_v3 =
             |&reason: &ReasonCode| if reason.is_error() { ReasonCode::UnspecifiedError } else { reason };
-        let reasons: Vec<ReasonCode> = self.reasons.iter().map(coarse).collect();
+        let reasons: Vec<ReasonCode> = self.reasons.iter().map(to_v3).collect();
         write_reasons(PacketType::SubAck, &reasons, out)
     }
 }

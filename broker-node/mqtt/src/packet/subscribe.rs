@@ -2,42 +2,42 @@ use bytes::{BufMut, BytesMut};
 
 use crate::error::{EncodeError, Fault};
 use crate::ids::{PacketId, SubscriptionId};
-use crate::properties::{Id, PropertyReader, PropertyWriter, Runs, UserProperties};
+use crate::properties::{PropertyId, PropertyReader, PropertyWriter, RangeCollector, UserProperties};
 use crate::qos::QoS;
 use crate::topic::TopicFilter;
 use crate::version::Version;
 use crate::wire::{Reader, put_prefixed, put_string};
 
-/// SUBSCRIBE (MQTT 3.8): at least one filter ([MQTT-3.8.3-2]).
+/// SUBSCRIBE (MQTT 3.8). Contains at least one filter ([MQTT-3.8.3-2]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscribe {
-    /// SUBACK answers with it.
+    /// Packet Identifier, echoed in SUBACK.
     pub packet_id: PacketId,
-    /// Subscription Identifier of all these subscriptions; version 5 only.
+    /// Subscription Identifier, which applies to every subscription in the packet. MQTT 5.0 only.
     pub subscription_id: Option<SubscriptionId>,
-    /// User Properties; version 5 only.
+    /// User Properties. MQTT 5.0 only.
     pub user_properties: UserProperties,
-    /// The subscriptions in order; SUBACK answers each in its place.
+    /// The requested subscriptions. SUBACK lists their reason codes in the same order.
     pub subscriptions: Vec<Subscription>,
 }
 
 /// A topic filter and its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subscription {
-    /// What to receive.
+    /// Topic Filter.
     pub filter: TopicFilter,
-    /// How to receive it.
+    /// Subscription Options.
     pub options: SubscribeOptions,
 }
 
-/// Subscription Options (MQTT 3.8.3.1). Before version 5 there is only the QoS.
+/// Subscription Options (MQTT 3.8.3.1). Before MQTT 5.0, the only option is the QoS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SubscribeOptions {
     /// The highest QoS at which messages are sent to the subscriber.
     pub qos: QoS,
-    /// Not the messages that this client itself published.
+    /// No Local: do not deliver messages that this client published.
     pub no_local: bool,
-    /// Keep the RETAIN flag of the publisher.
+    /// Retain As Published: preserve the publisher's RETAIN flag.
     pub retain_as_published: bool,
     /// Whether retained messages are sent on subscribing.
     pub retain_handling: RetainHandling,
@@ -47,17 +47,18 @@ pub struct SubscribeOptions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum RetainHandling {
-    /// Retained messages are sent at each SUBSCRIBE.
+    /// Send retained messages on every SUBSCRIBE.
     #[default]
     Send = 0,
-    /// Only if the subscription is new.
+    /// Send retained messages only if the subscription is new.
     SendIfNew = 1,
-    /// Never.
+    /// Do not send retained messages on SUBSCRIBE.
     DoNotSend = 2,
 }
 
 impl RetainHandling {
-    /// Whether retained messages are sent for a subscription that `is_new`, or that is made again ([MQTT-3.3.1-9] to [MQTT-3.3.1-11]).
+    /// Returns whether to send retained messages ([MQTT-3.3.1-9] to [MQTT-3.3.1-11]). `is_new` is false if
+    /// the subscription replaces an existing one.
     #[must_use]
     pub fn sends(self, is_new: bool) -> bool {
         match self {
@@ -68,14 +69,14 @@ impl RetainHandling {
     }
 }
 
-/// UNSUBSCRIBE (MQTT 3.10): at least one filter ([MQTT-3.10.3-2]).
+/// UNSUBSCRIBE (MQTT 3.10). Contains at least one filter ([MQTT-3.10.3-2]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unsubscribe {
-    /// UNSUBACK answers with it.
+    /// Packet Identifier, echoed in UNSUBACK.
     pub packet_id: PacketId,
-    /// User Properties; version 5 only.
+    /// User Properties. MQTT 5.0 only.
     pub user_properties: UserProperties,
-    /// The filters in order; UNSUBACK answers each in its place from version 5 on.
+    /// The filters to remove. In MQTT 5.0, UNSUBACK lists their reason codes in the same order.
     pub filters: Vec<TopicFilter>,
 }
 
@@ -126,7 +127,7 @@ impl SubscribeOptions {
         match version {
             Version::V5 if bits & 0xC0 != 0 => return Err(Fault::SubscriptionOptions),
             Version::V5 => {}
-            // [MQTT-3.8.3-4] of 3.1.1; 3.1 calls these bits unused.
+            // See MQTT 3.1.1 [MQTT-3.8.3-4]. MQTT 3.1 calls these bits unused.
             Version::V311 if bits & 0xFC != 0 => return Err(Fault::SubscriptionOptions),
             Version::V311 | Version::V31 => return Ok(SubscribeOptions { qos, ..Default::default() }),
         }
@@ -188,21 +189,25 @@ impl Unsubscribe {
 
 fn read_properties(
     reader: &mut Reader<'_>,
-    identified: bool,
+    allow_subscription_id: bool,
 ) -> Result<(Option<SubscriptionId>, UserProperties), Fault> {
     let mut list = PropertyReader::new(reader)?;
-    let mut users = Runs::new(list.frame());
+    let mut users = RangeCollector::new(list.frame());
     let mut subscription_id = None;
     while let Some(id) = list.next()? {
         match id {
-            // The one packet in which it may not repeat (3.8.2.1.2).
-            Id::SubscriptionIdentifier if subscription_id.is_some() => return Err(Fault::PropertyRepeated),
-            Id::SubscriptionIdentifier if identified => subscription_id = Some(list.subscription_id()?),
-            Id::UserProperty => users.add(list.user_property()?),
+            // This property may repeat in PUBLISH, but not here (3.8.2.1.2).
+            PropertyId::SubscriptionIdentifier if subscription_id.is_some() => {
+                return Err(Fault::PropertyRepeated);
+            }
+            PropertyId::SubscriptionIdentifier if allow_subscription_id => {
+                subscription_id = Some(list.subscription_id()?)
+            }
+            PropertyId::UserProperty => users.add(list.user_property()?),
             _ => return Err(Fault::Property),
         }
     }
-    Ok((subscription_id, UserProperties::from_runs(users)))
+    Ok((subscription_id, UserProperties::from_ranges(users)))
 }
 
 fn write_properties(

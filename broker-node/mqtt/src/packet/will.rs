@@ -2,13 +2,14 @@ use bytes::{Bytes, BytesMut};
 
 use super::PublishProperties;
 use crate::error::{EncodeError, Fault};
-use crate::properties::{Forwarded, Id, PropertyReader, PropertyWriter, Runs};
+use crate::properties::{Forwarded, PropertyId, PropertyReader, PropertyWriter, RangeCollector};
 use crate::qos::QoS;
 use crate::topic::Topic;
 use crate::version::Version;
 use crate::wire::{Reader, put_binary, put_prefixed, put_string};
 
-/// Will Message: what the server publishes when the client is gone (MQTT 3.1.2.5, 3.1.3.2 to 3.1.3.4).
+/// Will Message, which the server publishes if the connection ends without a normal DISCONNECT (MQTT 3.1.2.5,
+/// 3.1.3.2 to 3.1.3.4).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Will {
     /// Will QoS.
@@ -19,9 +20,9 @@ pub struct Will {
     pub topic: Topic,
     /// Will Payload, at most 65,535 bytes.
     pub payload: Bytes,
-    /// Will Delay Interval in seconds; version 5 only.
+    /// Will Delay Interval in seconds. MQTT 5.0 only.
     pub delay_s: u32,
-    /// Without alias and subscription identifiers; version 5 only.
+    /// Will Properties. Must not include a topic alias or subscription identifiers. MQTT 5.0 only.
     pub properties: PublishProperties,
 }
 
@@ -51,7 +52,7 @@ impl Will {
         if version.is_v5() {
             put_prefixed(out, |out| {
                 let mut list = PropertyWriter::new(out);
-                list.u32(Id::WillDelayInterval, (self.delay_s > 0).then_some(self.delay_s));
+                list.u32(PropertyId::WillDelayInterval, (self.delay_s > 0).then_some(self.delay_s));
                 self.properties.put(&mut list);
                 Ok(())
             })?;
@@ -63,16 +64,16 @@ impl Will {
 
 fn read_properties(reader: &mut Reader<'_>) -> Result<(u32, PublishProperties), Fault> {
     let mut list = PropertyReader::new(reader)?;
-    let mut forwarded = Runs::new(list.frame());
+    let mut forwarded = RangeCollector::new(list.frame());
     let mut properties = PublishProperties::default();
     let mut delay_s = 0;
     while let Some(id) = list.next()? {
         match id {
-            Id::WillDelayInterval => delay_s = list.u32()?,
-            Id::MessageExpiryInterval => properties.expiry_s = Some(list.u32()?),
+            PropertyId::WillDelayInterval => delay_s = list.u32()?,
+            PropertyId::MessageExpiryInterval => properties.expiry_s = Some(list.u32()?),
             id => forwarded.add(list.forwarded(id)?),
         }
     }
-    properties.forwarded = Forwarded::from_runs(forwarded);
+    properties.forwarded = Forwarded::from_ranges(forwarded);
     Ok((delay_s, properties))
 }

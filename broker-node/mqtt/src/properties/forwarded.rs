@@ -2,8 +2,8 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::reader::{PropertyReader, Runs};
-use super::{Id, PropertyWriter};
+use super::reader::{PropertyReader, RangeCollector};
+use super::{PropertyId, PropertyWriter};
 use crate::error::{DecodeError, EncodeError};
 use crate::text::Text;
 use crate::topic::Topic;
@@ -20,10 +20,11 @@ pub enum PayloadFormat {
     Utf8 = 1,
 }
 
-/// The properties of a message that a server forwards unaltered and in order: Payload Format Indicator, Content
-/// Type, Response Topic, Correlation Data, User Properties ([MQTT-3.3.2-4], [MQTT-3.3.2-15] to [MQTT-3.3.2-20]).
+/// The message properties that a server forwards unaltered and in order: Payload Format Indicator, Content
+/// Type, Response Topic, Correlation Data and User Properties ([MQTT-3.3.2-4], [MQTT-3.3.2-15] to
+/// [MQTT-3.3.2-20]).
 ///
-/// Kept as they stood in the packet, checked; they go out as they came in.
+/// They are validated once and stored in wire format, so they are sent exactly as they were received.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Forwarded(Bytes);
 
@@ -43,21 +44,21 @@ pub enum ForwardedProperty {
 }
 
 impl Forwarded {
-    pub(crate) fn from_runs(runs: Runs<'_>) -> Forwarded {
-        Forwarded(runs.finish())
+    pub(crate) fn from_ranges(ranges: RangeCollector<'_>) -> Forwarded {
+        Forwarded(ranges.finish())
     }
 
-    /// Puts properties together.
+    /// Encodes the given properties.
     ///
     /// # Errors
-    /// Correlation data that is too long, or anything but a User Property given twice.
+    /// Fails if Correlation Data is too long, or if any property other than User Property appears twice.
     pub fn new(properties: impl IntoIterator<Item = ForwardedProperty>) -> Result<Forwarded, EncodeError> {
         let mut out = BytesMut::new();
         for property in properties {
             property.write(&mut out)?;
         }
         let bytes = out.freeze();
-        let mut reader = PropertyReader::over(Reader::new(&bytes, 0));
+        let mut reader = PropertyReader::unprefixed(Reader::new(&bytes, 0));
         let invalid = |_: crate::error::Fault| EncodeError::Contradiction("a property given more than once");
         while let Some(id) = reader.next().map_err(invalid)? {
             reader.forwarded(id).map_err(invalid)?;
@@ -65,37 +66,37 @@ impl Forwarded {
         Ok(Forwarded(bytes))
     }
 
-    /// Checks properties that were stored as [`Forwarded::bytes`].
+    /// Validates properties that were saved from [`Forwarded::bytes`].
     ///
     /// # Errors
-    /// The rule of the standard that they break.
+    /// Returns the protocol rule that the bytes violate.
     pub fn parse(bytes: Bytes) -> Result<Forwarded, DecodeError> {
-        let mut reader = PropertyReader::over(Reader::new(&bytes, 0));
+        let mut reader = PropertyReader::unprefixed(Reader::new(&bytes, 0));
         while let Some(id) = reader.next()? {
             reader.forwarded(id)?;
         }
         Ok(Forwarded(bytes))
     }
 
-    /// The properties in wire form, without a length.
+    /// Returns the properties in wire format, without the length prefix.
     pub fn bytes(&self) -> &Bytes {
         &self.0
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no properties.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A copy of its own, for what outlives the packet.
+    /// Returns a deep copy, for storing beyond the lifetime of the packet.
     #[must_use]
     pub fn detached(&self) -> Forwarded {
         Forwarded(Bytes::copy_from_slice(&self.0))
     }
 
-    /// The properties in order.
+    /// Iterates over the properties in the sender's order.
     pub fn iter(&self) -> impl Iterator<Item = ForwardedProperty> + '_ {
-        let mut reader = PropertyReader::over(Reader::new(&self.0, 0));
+        let mut reader = PropertyReader::unprefixed(Reader::new(&self.0, 0));
         std::iter::from_fn(move || ForwardedProperty::read(&mut reader))
     }
 
@@ -120,14 +121,14 @@ impl Forwarded {
 impl ForwardedProperty {
     fn read(reader: &mut PropertyReader<'_>) -> Option<ForwardedProperty> {
         let property = match reader.next().ok().flatten()? {
-            Id::PayloadFormatIndicator if reader.flag().ok()? => {
+            PropertyId::PayloadFormatIndicator if reader.flag().ok()? => {
                 ForwardedProperty::PayloadFormat(PayloadFormat::Utf8)
             }
-            Id::PayloadFormatIndicator => ForwardedProperty::PayloadFormat(PayloadFormat::Bytes),
-            Id::ContentType => ForwardedProperty::ContentType(reader.string().ok()?),
-            Id::ResponseTopic => ForwardedProperty::ResponseTopic(reader.string().ok()?),
-            Id::CorrelationData => ForwardedProperty::CorrelationData(reader.binary().ok()?),
-            Id::UserProperty => {
+            PropertyId::PayloadFormatIndicator => ForwardedProperty::PayloadFormat(PayloadFormat::Bytes),
+            PropertyId::ContentType => ForwardedProperty::ContentType(reader.string().ok()?),
+            PropertyId::ResponseTopic => ForwardedProperty::ResponseTopic(reader.string().ok()?),
+            PropertyId::CorrelationData => ForwardedProperty::CorrelationData(reader.binary().ok()?),
+            PropertyId::UserProperty => {
                 let (name, value) = reader.pair().ok()?;
                 ForwardedProperty::User(name, value)
             }
@@ -140,13 +141,15 @@ impl ForwardedProperty {
         let mut writer = PropertyWriter::new(out);
         match self {
             ForwardedProperty::PayloadFormat(format) => {
-                writer.u8(Id::PayloadFormatIndicator, Some(*format as u8));
+                writer.u8(PropertyId::PayloadFormatIndicator, Some(*format as u8));
             }
-            ForwardedProperty::ContentType(text) => writer.string(Id::ContentType, Some(text)),
-            ForwardedProperty::ResponseTopic(topic) => writer.string(Id::ResponseTopic, Some(topic)),
-            ForwardedProperty::CorrelationData(data) => writer.binary(Id::CorrelationData, Some(data))?,
+            ForwardedProperty::ContentType(text) => writer.string(PropertyId::ContentType, Some(text)),
+            ForwardedProperty::ResponseTopic(topic) => writer.string(PropertyId::ResponseTopic, Some(topic)),
+            ForwardedProperty::CorrelationData(data) => {
+                writer.binary(PropertyId::CorrelationData, Some(data))?
+            }
             ForwardedProperty::User(name, value) => {
-                writer.string(Id::UserProperty, Some(name));
+                writer.string(PropertyId::UserProperty, Some(name));
                 put_string(out, value);
             }
         }

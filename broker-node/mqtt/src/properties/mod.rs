@@ -1,4 +1,5 @@
-//! Properties of MQTT 5.0 (2.2.2): identifiers, reading, writing, and the ones that are kept as bytes.
+//! MQTT 5.0 properties (2.2.2): their identifiers, reader and writer, and the types that store them in wire
+//! format.
 
 mod forwarded;
 mod reader;
@@ -8,7 +9,7 @@ mod writer;
 pub use forwarded::{Forwarded, ForwardedProperty, PayloadFormat};
 pub use user::UserProperties;
 
-pub(crate) use reader::{PropertyReader, Runs};
+pub(crate) use reader::{PropertyReader, RangeCollector};
 pub(crate) use writer::PropertyWriter;
 
 macro_rules! identifiers {
@@ -16,11 +17,11 @@ macro_rules! identifiers {
         /// Property identifiers (2.2.2.2).
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
-        pub(crate) enum Id { $($name = $id,)* }
+        pub(crate) enum PropertyId { $($name = $id,)* }
 
-        impl Id {
-            pub(crate) const fn from_u8(id: u8) -> Option<Id> {
-                match id { $($id => Some(Id::$name),)* _ => None }
+        impl PropertyId {
+            pub(crate) const fn from_u8(id: u8) -> Option<PropertyId> {
+                match id { $($id => Some(PropertyId::$name),)* _ => None }
             }
         }
     };
@@ -56,9 +57,10 @@ identifiers! {
     SharedSubscriptionAvailable = 0x2A,
 }
 
-impl Id {
-    /// Only these two may stand more than once in a packet; where one may not, its packet checks.
-    const fn repeats(self) -> bool {
-        matches!(self, Id::UserProperty | Id::SubscriptionIdentifier)
+impl PropertyId {
+    /// Returns whether the property may appear more than once. Packets that are stricter check for
+    /// themselves.
+    const fn may_repeat(self) -> bool {
+        matches!(self, PropertyId::UserProperty | PropertyId::SubscriptionIdentifier)
     }
 }

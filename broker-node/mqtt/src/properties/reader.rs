@@ -3,33 +3,34 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-use super::Id;
+use super::PropertyId;
 use crate::error::Fault;
 use crate::ids::SubscriptionId;
 use crate::text::{Text, check_text};
 use crate::topic::check_topic;
 use crate::wire::Reader;
 
-/// The properties of one packet, one after the other: [`PropertyReader::next`] names one, and exactly one of
-/// the other methods reads its value.
+/// Reads the properties of one packet in sequence.
+///
+/// After each call to [`PropertyReader::next`], call exactly one of the other methods to read the value.
 pub(crate) struct PropertyReader<'a> {
     reader: Reader<'a>,
-    /// Where the identifier of the current property stands.
+    /// Offset of the current property's identifier in the frame.
     start: usize,
-    /// One bit for each identifier that was seen.
+    /// Bit set of the identifiers read so far.
     seen: u64,
 }
 
 impl<'a> PropertyReader<'a> {
-    /// Takes Property Length and the properties off `packet`.
+    /// Consumes Property Length and the properties from `packet`.
     pub(crate) fn new(packet: &mut Reader<'a>) -> Result<PropertyReader<'a>, Fault> {
         let len = packet.varint()?;
         let reader = packet.split(len as usize)?;
-        Ok(PropertyReader::over(reader))
+        Ok(PropertyReader::unprefixed(reader))
     }
 
-    /// Properties without a length before them.
-    pub(crate) fn over(reader: Reader<'a>) -> PropertyReader<'a> {
+    /// Reads properties that have no length prefix.
+    pub(crate) fn unprefixed(reader: Reader<'a>) -> PropertyReader<'a> {
         PropertyReader { start: reader.position(), reader, seen: 0 }
     }
 
@@ -41,16 +42,16 @@ impl<'a> PropertyReader<'a> {
         self.reader.is_empty()
     }
 
-    /// The next property's identifier; `None` after the last.
-    pub(crate) fn next(&mut self) -> Result<Option<Id>, Fault> {
+    /// Returns the next property's identifier, or `None` at the end.
+    pub(crate) fn next(&mut self) -> Result<Option<PropertyId>, Fault> {
         if self.reader.is_empty() {
             return Ok(None);
         }
         self.start = self.reader.position();
-        // All identifiers take one byte of the Variable Byte Integer that they are.
-        let id = Id::from_u8(self.reader.u8()?).ok_or(Fault::Property)?;
+        // An identifier is a Variable Byte Integer, but all defined identifiers fit in one byte.
+        let id = PropertyId::from_u8(self.reader.u8()?).ok_or(Fault::Property)?;
         let bit = 1 << id as u8;
-        if self.seen & bit != 0 && !id.repeats() {
+        if self.seen & bit != 0 && !id.may_repeat() {
             return Err(Fault::PropertyRepeated);
         }
         self.seen |= bit;
@@ -97,42 +98,43 @@ impl<'a> PropertyReader<'a> {
         Ok((self.reader.string()?, self.reader.string()?))
     }
 
-    /// Checks a User Property and says where it stands, identifier included.
+    /// Validates a User Property and returns its range in the frame, including the identifier.
     pub(crate) fn user_property(&mut self) -> Result<Range<usize>, Fault> {
         check_text(self.reader.raw()?)?;
         check_text(self.reader.raw()?)?;
         Ok(self.start..self.reader.position())
     }
 
-    /// Checks a property that a server forwards unaltered ([MQTT-3.3.2-4], -15 to -20) and says where it stands;
-    /// [`Fault::Property`] for any other.
-    pub(crate) fn forwarded(&mut self, id: Id) -> Result<Range<usize>, Fault> {
+    /// Validates a property that the server forwards unaltered ([MQTT-3.3.2-4], -15 to -20) and returns its
+    /// range in the frame. Fails with [`Fault::Property`] for any other property.
+    pub(crate) fn forwarded(&mut self, id: PropertyId) -> Result<Range<usize>, Fault> {
         match id {
-            Id::PayloadFormatIndicator => {
+            PropertyId::PayloadFormatIndicator => {
                 self.flag()?;
             }
-            Id::ContentType => check_text(self.reader.raw()?)?,
-            Id::ResponseTopic => check_topic(self.reader.raw()?)?,
-            Id::CorrelationData => {
+            PropertyId::ContentType => check_text(self.reader.raw()?)?,
+            PropertyId::ResponseTopic => check_topic(self.reader.raw()?)?,
+            PropertyId::CorrelationData => {
                 self.reader.raw()?;
             }
-            Id::UserProperty => return self.user_property(),
+            PropertyId::UserProperty => return self.user_property(),
             _ => return Err(Fault::Property),
         }
         Ok(self.start..self.reader.position())
     }
 }
 
-/// Ranges of a frame, collected into one: a slice while they touch, a copy from the first gap on.
-pub(crate) struct Runs<'a> {
+/// Concatenates ranges of a frame. The result is a slice of the frame if the ranges are adjacent, and a copy
+/// otherwise.
+pub(crate) struct RangeCollector<'a> {
     frame: &'a Bytes,
     slice: Range<usize>,
     copy: BytesMut,
 }
 
-impl<'a> Runs<'a> {
-    pub(crate) fn new(frame: &'a Bytes) -> Runs<'a> {
-        Runs { frame, slice: 0..0, copy: BytesMut::new() }
+impl<'a> RangeCollector<'a> {
+    pub(crate) fn new(frame: &'a Bytes) -> RangeCollector<'a> {
+        RangeCollector { frame, slice: 0..0, copy: BytesMut::new() }
     }
 
     pub(crate) fn add(&mut self, range: Range<usize>) {

@@ -1,4 +1,4 @@
-//! The data types of MQTT 1.5: reading them from a frame and writing them to a buffer.
+//! Readers and writers for the primitive data types (MQTT 1.5).
 
 mod reader;
 mod writer;
@@ -9,9 +9,10 @@ pub(crate) use writer::{put_binary, put_prefixed, put_string, put_varint, varint
 /// The largest Variable Byte Integer (1.5.5).
 pub(crate) const VARINT_MAX: u32 = 268_435_455;
 
-/// A Variable Byte Integer at the start of `bytes`: its value and its length in bytes.
+/// Parses a Variable Byte Integer at the start of `bytes`, and returns its value and encoded length.
 ///
-/// `Ok(None)` when it is cut off, `Err(())` when a fourth byte asks for a fifth.
+/// Returns `Ok(None)` if the input is incomplete, and `Err(())` if the fourth byte has its continuation bit
+/// set.
 #[inline]
 pub(crate) fn parse_varint(bytes: &[u8]) -> Result<Option<(u32, usize)>, ()> {
     let mut value = 0;

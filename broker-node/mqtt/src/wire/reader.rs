@@ -7,7 +7,7 @@ use crate::error::Fault;
 use crate::ids::PacketId;
 use crate::wire::varint_len;
 
-/// A cursor over a part of a frame. What it hands out are slices of the frame.
+/// A cursor over part of a frame. The values that it returns are slices of the frame.
 pub(crate) struct Reader<'a> {
     frame: &'a Bytes,
     at: usize,
@@ -37,12 +37,12 @@ impl<'a> Reader<'a> {
         self.at == self.end
     }
 
-    /// [`Fault::TrailingBytes`] unless all was read.
+    /// Fails with [`Fault::TrailingBytes`] if any bytes are unread.
     pub(crate) fn finish(&self) -> Result<(), Fault> {
         if self.is_empty() { Ok(()) } else { Err(Fault::TrailingBytes) }
     }
 
-    /// The next `len` bytes as a reader of their own.
+    /// Consumes the next `len` bytes and returns a reader over them.
     #[inline]
     pub(crate) fn split(&mut self, len: usize) -> Result<Reader<'a>, Fault> {
         let range = self.advance(len)?;
@@ -67,7 +67,7 @@ impl<'a> Reader<'a> {
         Ok(u32::from_be_bytes(bytes))
     }
 
-    /// A Variable Byte Integer in its shortest form ([MQTT-1.5.5-1]).
+    /// Reads a Variable Byte Integer, which must use its shortest encoding ([MQTT-1.5.5-1]).
     pub(crate) fn varint(&mut self) -> Result<u32, Fault> {
         match parse_varint(&self.frame[self.at..self.end]) {
             Ok(Some((value, len))) if len == varint_len(value) => {
@@ -84,27 +84,27 @@ impl<'a> Reader<'a> {
         PacketId::new(self.u16()?).ok_or(Fault::PacketId)
     }
 
-    /// Binary Data (1.5.6).
+    /// Reads Binary Data (1.5.6).
     #[inline]
     pub(crate) fn binary(&mut self) -> Result<Bytes, Fault> {
         let range = self.prefixed()?;
         Ok(self.frame.slice(range))
     }
 
-    /// A string type, checked.
+    /// Reads and validates a string.
     #[inline]
     pub(crate) fn string<T: TryFrom<Bytes, Error = Fault>>(&mut self) -> Result<T, Fault> {
         T::try_from(self.binary()?)
     }
 
-    /// The contents of a length-prefixed field, not shared.
+    /// Reads a length-prefixed field as a borrowed slice, without touching the frame's reference count.
     #[inline]
     pub(crate) fn raw(&mut self) -> Result<&'a [u8], Fault> {
         let range = self.prefixed()?;
         Ok(&self.frame[range])
     }
 
-    /// All that is left.
+    /// Consumes all remaining bytes.
     #[inline]
     pub(crate) fn rest(&mut self) -> Bytes {
         let rest = self.frame.slice(self.at..self.end);

@@ -3,7 +3,7 @@ use bytes::{BufMut, BytesMut};
 use super::VARINT_MAX;
 use crate::error::EncodeError;
 
-/// Bytes that `value` takes as a Variable Byte Integer.
+/// Returns the encoded length of `value` as a Variable Byte Integer.
 pub(crate) const fn varint_len(value: u32) -> usize {
     match value {
         0..=0x7F => 1,
@@ -19,7 +19,7 @@ pub(crate) fn put_varint(out: &mut BytesMut, value: u32) {
     out.put_slice(&bytes[..len]);
 }
 
-/// Appends length and contents.
+/// Appends Binary Data: a two-byte length, then the bytes.
 pub(crate) fn put_binary(out: &mut BytesMut, bytes: &[u8]) -> Result<(), EncodeError> {
     let len = u16::try_from(bytes.len()).map_err(|_| EncodeError::FieldTooLong)?;
     out.put_u16(len);
@@ -27,15 +27,16 @@ pub(crate) fn put_binary(out: &mut BytesMut, bytes: &[u8]) -> Result<(), EncodeE
     Ok(())
 }
 
-/// Appends a string whose type bounds its length.
+/// Appends a string. The string types guarantee that the length fits in two bytes.
 pub(crate) fn put_string(out: &mut BytesMut, string: &impl AsRef<[u8]>) {
     put_binary(out, string.as_ref()).expect("string types are bounded");
 }
 
-/// Appends what `body` writes, with its length before it as a Variable Byte Integer.
+/// Appends the output of `body`, prefixed with its length as a Variable Byte Integer.
 ///
-/// The body is written behind a prefix of one byte, which is enough for nearly all packets that go through here, and moved
-/// where it is not: cheaper than measuring first. After an error what is behind the start is of no use.
+/// One byte is reserved for the prefix, which is enough for almost all packets encoded this way. If the
+/// prefix turns out longer, the body is moved; that is cheaper than measuring every packet first. On error,
+/// the appended bytes are invalid.
 pub(crate) fn put_prefixed(
     out: &mut BytesMut,
     body: impl FnOnce(&mut BytesMut) -> Result<(), EncodeError>,

@@ -1,9 +1,9 @@
-//! Packets written by hand, field by field.
+//! Helpers that build packets field by field, independently of the encoder.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use revoq_mqtt::{DecodeError, Fault, Packet, Version, decode, encode};
 
-/// A whole packet: first byte, Remaining Length, body.
+/// Builds a packet from its first byte and body, inserting Remaining Length.
 pub(crate) fn frame(first: u8, body: &[&[u8]]) -> Bytes {
     let body = body.concat();
     let mut out = BytesMut::new();
@@ -13,25 +13,25 @@ pub(crate) fn frame(first: u8, body: &[&[u8]]) -> Bytes {
     out.freeze()
 }
 
-/// A length-prefixed string.
+/// Encodes a length-prefixed string.
 pub(crate) fn s(text: impl AsRef<[u8]>) -> Vec<u8> {
     let text = text.as_ref();
     let len = u16::try_from(text.len()).expect("a short string");
     [&len.to_be_bytes(), text].concat()
 }
 
-/// Property Length and properties.
+/// Encodes a property list with its Property Length.
 pub(crate) fn props(properties: &[&[u8]]) -> Vec<u8> {
     let properties = properties.concat();
     [varint(properties.len()), properties].concat()
 }
 
-/// An identifier and its value.
+/// Encodes one property.
 pub(crate) fn prop(id: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
     [&[id], value.as_ref()].concat()
 }
 
-/// A User Property.
+/// Encodes a User Property.
 pub(crate) fn user(name: &str, value: &str) -> Vec<u8> {
     [vec![0x26], s(name), s(value)].concat()
 }
@@ -48,25 +48,25 @@ pub(crate) fn varint(mut value: usize) -> Vec<u8> {
     }
 }
 
-/// The frame breaks this rule.
+/// Asserts that decoding `frame` fails with `fault`.
 #[track_caller]
-pub(crate) fn refused(name: &str, frame: Bytes, version: Version, fault: Fault) {
+pub(crate) fn assert_rejected(name: &str, frame: Bytes, version: Version, fault: Fault) {
     let expected = Err(DecodeError { reason: fault.reason(), fault });
     assert_eq!(decode(frame, version), expected, "{name}");
 }
 
-/// The frame is legal.
+/// Asserts that `frame` decodes, and returns the packet.
 #[track_caller]
-pub(crate) fn accepted(name: &str, frame: Bytes, version: Version) -> Packet {
+pub(crate) fn assert_accepted(name: &str, frame: Bytes, version: Version) -> Packet {
     match decode(frame, version) {
         Ok(packet) => packet,
         Err(error) => panic!("{name}: {error}"),
     }
 }
 
-/// The frame means this packet, and the packet is written as this frame.
+/// Asserts that `frame` decodes to `packet` and that `packet` encodes to `frame`.
 #[track_caller]
-pub(crate) fn both_ways(name: &str, frame: Bytes, version: Version, packet: &Packet) {
+pub(crate) fn assert_round_trip(name: &str, frame: Bytes, version: Version, packet: &Packet) {
     let mut out = BytesMut::new();
     encode(packet, version, &mut out).expect(name);
     assert_eq!(out, frame, "{name}: encoded");

@@ -1,18 +1,18 @@
-//! CONNECT, which names the version, and what the versions judge differently.
+//! CONNECT, protocol version detection, and the rules that differ between versions.
 
 use bytes::Bytes;
 use revoq_mqtt::Fault::{self, *};
 use revoq_mqtt::Version::{self, *};
 use revoq_mqtt::{Connect, ConnectProperties, Packet, QoS, Will};
 
-use crate::bytes::{accepted, both_ways, frame, prop, props, refused, s, user};
+use crate::bytes::{assert_accepted, assert_rejected, assert_round_trip, frame, prop, props, s, user};
 
 fn connect(name: &str, level: u8, flags: u8, payload: &[&[u8]]) -> Bytes {
     frame(0x10, &[&s(name), &[level, flags, 0, 60], &payload.concat()])
 }
 
 #[test]
-fn every_version_names_itself() {
+fn version_is_read_from_connect() {
     let id: revoq_mqtt::ClientId = "c".parse().expect("legal");
     for (version, name, level, tail) in
         [(V31, "MQIsdp", 3, s("c")), (V311, "MQTT", 4, s("c")), (V5, "MQTT", 5, [vec![0], s("c")].concat())]
@@ -20,18 +20,18 @@ fn every_version_names_itself() {
         let packet = Connect { keepalive_s: 60, ..Connect::new(version, id.clone()) };
         let frame = connect(name, level, 0x02, &[&tail]);
         assert_eq!(Version::of_connect(&frame), Some(version));
-        both_ways(name, frame, V311, &Packet::Connect(Box::new(packet)));
+        assert_round_trip(name, frame, V311, &Packet::Connect(Box::new(packet)));
     }
 }
 
 #[test]
-fn unknown_protocols_and_levels_are_named() {
+fn unknown_protocol_names_and_levels_are_rejected() {
     let level = |level| ProtocolVersion { level };
     let cases: [(&str, u8, Fault); 7] = [
         ("MQTT", 3, level(3)),
         ("MQTT", 6, level(6)),
         ("MQIsdp", 4, level(4)),
-        // A bridge's private bit: mosquitto tries again without it.
+        // Mosquitto bridges set this private bit, and retry without it when rejected.
         ("MQTT", 0x84, level(0x84)),
         ("mqtt", 4, ProtocolName),
         ("", 4, ProtocolName),
@@ -41,15 +41,15 @@ fn unknown_protocols_and_levels_are_named() {
         let frame = connect(name, number, 0x02, &[&s("c")]);
         assert_eq!(Version::of_connect(&frame), None);
         assert_eq!(fault.reason().code(), 0x84);
-        refused(name, frame, V5, fault);
+        assert_rejected(name, frame, V5, fault);
     }
 }
 
 #[test]
-fn version_is_readable_where_the_rest_is_not() {
+fn version_is_readable_from_a_malformed_connect() {
     let frame = connect("MQTT", 5, 0x03, &[]);
     assert_eq!(Version::of_connect(&frame), Some(V5));
-    refused("reserved flag", frame, V5, ConnectFlags);
+    assert_rejected("reserved flag", frame, V5, ConnectFlags);
 }
 
 #[test]
@@ -69,18 +69,18 @@ fn will_and_credentials() {
     packet.password = Some(Bytes::from_static(b"\0\xFF"));
     let fields = [s("c"), s("w/t"), s("gone"), s("u"), s(b"\0\xFF")].concat();
     assert!(!format!("{packet:?}").contains("\\xff"), "Debug shows no password");
-    both_ways(
+    assert_round_trip(
         "3.1.1",
         connect("MQTT", 4, 0xEE, &[&fields]),
         V311,
         &Packet::Connect(Box::new(packet.clone())),
     );
     packet.version = V31;
-    both_ways("3.1", connect("MQIsdp", 3, 0xEE, &[&fields]), V31, &Packet::Connect(Box::new(packet)));
+    assert_round_trip("3.1", connect("MQIsdp", 3, 0xEE, &[&fields]), V31, &Packet::Connect(Box::new(packet)));
 }
 
 #[test]
-fn properties_of_version_5() {
+fn v5_properties() {
     let list = [
         prop(0x11, [0, 0, 0, 9]),
         prop(0x21, [0, 10]),
@@ -108,32 +108,42 @@ fn properties_of_version_5() {
             data: Some(Bytes::from_static(b"x")),
         }),
     };
-    both_ways("properties", frame, V5, &Packet::Connect(Box::new(packet)));
+    assert_round_trip("properties", frame, V5, &Packet::Connect(Box::new(packet)));
 }
 
 #[test]
-fn the_older_versions_are_judged_by_their_own_text() {
-    // 3.1.1 [MQTT-3.1.2-22]; version 5 allows it.
-    refused("password alone", connect("MQTT", 4, 0x42, &[&s("c"), &s("p")]), V311, PasswordWithoutUserName);
-    refused("reserved flag", connect("MQTT", 4, 0x03, &[&s("c")]), V311, ConnectFlags);
-    refused("will bits", connect("MQTT", 4, 0x22, &[&s("c")]), V311, WillFlags);
-    accepted("3.1: unused bits", connect("MQIsdp", 3, 0x23, &[&s("c")]), V31);
-    accepted("3.1: user name flag without the field", connect("MQIsdp", 3, 0xC2, &[&s("c")]), V31);
-    refused("3.1.1: user name missing", connect("MQTT", 4, 0x82, &[&s("c")]), V311, Truncated);
+fn v3_packets_follow_the_rules_of_their_version() {
+    // See MQTT 3.1.1 [MQTT-3.1.2-22]. MQTT 5.0 allows a password without a user name.
+    assert_rejected(
+        "password alone",
+        connect("MQTT", 4, 0x42, &[&s("c"), &s("p")]),
+        V311,
+        PasswordWithoutUserName,
+    );
+    assert_rejected("reserved flag", connect("MQTT", 4, 0x03, &[&s("c")]), V311, ConnectFlags);
+    assert_rejected("will bits", connect("MQTT", 4, 0x22, &[&s("c")]), V311, WillFlags);
+    assert_accepted("3.1: unused bits", connect("MQIsdp", 3, 0x23, &[&s("c")]), V31);
+    assert_accepted("3.1: user name flag without the field", connect("MQIsdp", 3, 0xC2, &[&s("c")]), V31);
+    assert_rejected("3.1.1: user name missing", connect("MQTT", 4, 0x82, &[&s("c")]), V311, Truncated);
     let subscribe = |bits| frame(0x82, &[&[0, 1], &s("a"), &[bits]]);
-    refused("3.1.1: reserved bits of the QoS", subscribe(0x04), V311, SubscriptionOptions);
-    accepted("3.1: unused bits of the QoS", subscribe(0x04), V31);
-    refused("3.1.1: SUBSCRIBE with DUP", frame(0x8A, &[&[0, 1], &s("a"), &[0]]), V311, FixedHeaderFlags);
-    accepted("3.1: SUBSCRIBE with DUP", frame(0x8A, &[&[0, 1], &s("a"), &[0]]), V31);
-    refused("3.1.1: DUP with QoS 0", frame(0x38, &[&s("a")]), V311, Dup);
-    accepted("3.1: DUP with QoS 0", frame(0x38, &[&s("a")]), V31);
+    assert_rejected("3.1.1: reserved bits of the QoS", subscribe(0x04), V311, SubscriptionOptions);
+    assert_accepted("3.1: unused bits of the QoS", subscribe(0x04), V31);
+    assert_rejected(
+        "3.1.1: SUBSCRIBE with DUP",
+        frame(0x8A, &[&[0, 1], &s("a"), &[0]]),
+        V311,
+        FixedHeaderFlags,
+    );
+    assert_accepted("3.1: SUBSCRIBE with DUP", frame(0x8A, &[&[0, 1], &s("a"), &[0]]), V31);
+    assert_rejected("3.1.1: DUP with QoS 0", frame(0x38, &[&s("a")]), V311, Dup);
+    assert_accepted("3.1: DUP with QoS 0", frame(0x38, &[&s("a")]), V31);
     for version in [V31, V311] {
-        refused("AUTH", frame(0xF0, &[]), version, PacketType);
-        refused("PUBACK with a reason", frame(0x40, &[&[0, 1, 0]]), version, TrailingBytes);
-        refused("DISCONNECT with a reason", frame(0xE0, &[&[0]]), version, TrailingBytes);
-        refused("empty topic", frame(0x30, &[&s("")]), version, TopicEmpty);
-        refused("SUBACK 0x87", frame(0x90, &[&[0, 1, 0x87]]), version, ReasonCode);
-        refused("return code 6", frame(0x20, &[&[0, 6]]), version, ReasonCode);
-        accepted("padded remaining length", Bytes::from_static(&[0xC0, 0x80, 0x00]), version);
+        assert_rejected("AUTH", frame(0xF0, &[]), version, PacketType);
+        assert_rejected("PUBACK with a reason", frame(0x40, &[&[0, 1, 0]]), version, TrailingBytes);
+        assert_rejected("DISCONNECT with a reason", frame(0xE0, &[&[0]]), version, TrailingBytes);
+        assert_rejected("empty topic", frame(0x30, &[&s("")]), version, TopicEmpty);
+        assert_rejected("SUBACK 0x87", frame(0x90, &[&[0, 1, 0x87]]), version, ReasonCode);
+        assert_rejected("return code 6", frame(0x20, &[&[0, 6]]), version, ReasonCode);
+        assert_accepted("padded remaining length", Bytes::from_static(&[0xC0, 0x80, 0x00]), version);
     }
 }

@@ -1,4 +1,4 @@
-//! One encoding for many receivers.
+//! `EncodedPublish`: one encoding shared by many recipients.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -16,7 +16,7 @@ fn decoded(out: BytesMut, version: Version) -> Publish {
     }
 }
 
-/// What a receiver of `publish` should read.
+/// Returns the packet that a recipient of `publish` should decode.
 fn expected(publish: &Publish, version: Version, qos: QoS, id: Option<PacketId>) -> Publish {
     let PublishProperties { expiry_s, forwarded, .. } = publish.properties.clone();
     let v5 = PublishProperties { expiry_s, forwarded, ..Default::default() };
@@ -33,7 +33,7 @@ fn expected(publish: &Publish, version: Version, qos: QoS, id: Option<PacketId>)
 
 proptest! {
     #[test]
-    fn every_receiver_reads_the_message(
+    fn every_recipient_decodes_the_message(
         publish in generate::publish(Version::V5).prop_filter("unnamed", |publish| !publish.topic.is_empty()),
         version in generate::version(),
         ids in prop::collection::vec(1..=u16::MAX, 1..4),
@@ -55,7 +55,7 @@ proptest! {
 }
 
 #[test]
-fn a_receiver_gets_its_own_properties() {
+fn write_for_adds_per_recipient_properties() {
     let publish = Publish {
         dup: false,
         qos: QoS::AtLeastOnce,
@@ -83,7 +83,7 @@ fn a_receiver_gets_its_own_properties() {
 }
 
 #[test]
-fn the_payload_is_shared_and_the_head_is_small() {
+fn the_payload_is_not_copied() {
     let publish = Publish {
         dup: false,
         qos: QoS::AtMostOnce,

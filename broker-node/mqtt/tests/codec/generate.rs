@@ -1,4 +1,4 @@
-//! Random packets of each version: every field that the version has.
+//! Proptest strategies for valid packets, covering every field of each protocol version.
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -41,7 +41,7 @@ pub(crate) fn packet(version: Version) -> BoxedStrategy<Packet> {
                 2 => (PacketType::PubRel, Packet::PubRel),
                 _ => (PacketType::PubComp, Packet::PubComp),
             };
-            let reason = if version.is_v5() { pick(kind, index) } else { ReasonCode::Success };
+            let reason = if version.is_v5() { pick_reason(kind, index) } else { ReasonCode::Success };
             wrap(Ack { packet_id, reason, properties })
         },
     );
@@ -56,12 +56,12 @@ pub(crate) fn packet(version: Version) -> BoxedStrategy<Packet> {
         unsuback(version).prop_map(Packet::UnsubAck),
         Just(Packet::PingReq),
         Just(Packet::PingResp),
-        last(version),
+        disconnect_or_auth(version),
     ]
     .boxed()
 }
 
-fn pick(kind: PacketType, index: prop::sample::Index) -> ReasonCode {
+fn pick_reason(kind: PacketType, index: prop::sample::Index) -> ReasonCode {
     let codes: Vec<ReasonCode> =
         ReasonCode::ALL.iter().copied().filter(|code| code.belongs_to(kind)).collect();
     *index.get(&codes)
@@ -92,7 +92,7 @@ fn users() -> impl Strategy<Value = UserProperties> {
     vec((text(), text()), 0..4).prop_map(|pairs| pairs.into_iter().collect())
 }
 
-/// The strategy for version 5, the default for the others.
+/// Uses `strategy` for MQTT 5.0, and the default value for earlier versions.
 fn v5<T: Clone + Default + std::fmt::Debug + 'static>(
     version: Version,
     strategy: impl Strategy<Value = T> + 'static,
@@ -220,7 +220,7 @@ fn connack(version: Version) -> impl Strategy<Value = ConnAck> {
     });
     (any::<bool>(), any::<prop::sample::Index>(), v5(version, some)).prop_map(
         move |(present, index, properties)| {
-            let reason = pick(PacketType::ConnAck, index);
+            let reason = pick_reason(PacketType::ConnAck, index);
             let reason = if version.is_v5() { reason } else { reason.to_v3().into() };
             let session_present = present && reason == ReasonCode::Success && version != Version::V31;
             ConnAck { session_present, reason, properties: Box::new(properties) }
@@ -257,10 +257,10 @@ fn unsubscribe(version: Version) -> impl Strategy<Value = Unsubscribe> {
 fn suback(version: Version) -> impl Strategy<Value = SubAck> {
     let reasons = vec(any::<prop::sample::Index>(), 1..5);
     (packet_id(), reasons, ack_properties(version)).prop_map(move |(packet_id, indices, properties)| {
-        let coarse =
+        let to_v3 =
             |reason: ReasonCode| if reason.is_error() { ReasonCode::UnspecifiedError } else { reason };
-        let reasons = indices.into_iter().map(|index| pick(PacketType::SubAck, index));
-        let reasons = reasons.map(|reason| if version.is_v5() { reason } else { coarse(reason) }).collect();
+        let reasons = indices.into_iter().map(|index| pick_reason(PacketType::SubAck, index));
+        let reasons = reasons.map(|reason| if version.is_v5() { reason } else { to_v3(reason) }).collect();
         SubAck { packet_id, reasons, properties }
     })
 }
@@ -268,25 +268,25 @@ fn suback(version: Version) -> impl Strategy<Value = SubAck> {
 fn unsuback(version: Version) -> impl Strategy<Value = UnsubAck> {
     let reasons = vec(any::<prop::sample::Index>(), 1..5);
     (packet_id(), reasons, ack_properties(version)).prop_map(move |(packet_id, indices, properties)| {
-        let reasons = indices.into_iter().map(|index| pick(PacketType::UnsubAck, index));
+        let reasons = indices.into_iter().map(|index| pick_reason(PacketType::UnsubAck, index));
         let reasons = if version.is_v5() { reasons.collect() } else { Vec::new() };
         UnsubAck { packet_id, reasons, properties }
     })
 }
 
-fn last(version: Version) -> BoxedStrategy<Packet> {
+fn disconnect_or_auth(version: Version) -> BoxedStrategy<Packet> {
     if !version.is_v5() {
         return Just(Packet::Disconnect(Disconnect::new(ReasonCode::Success))).boxed();
     }
     let common = (any::<prop::sample::Index>(), ack_properties(version));
     let disconnect = (common.clone(), of(any::<u32>()), of(text())).prop_map(
         |((index, properties), session_expiry_s, server_reference)| {
-            let reason = pick(PacketType::Disconnect, index);
+            let reason = pick_reason(PacketType::Disconnect, index);
             Packet::Disconnect(Disconnect { reason, session_expiry_s, server_reference, properties })
         },
     );
     let auth = (common, authentication()).prop_map(|((index, properties), authentication)| {
-        let reason = pick(PacketType::Auth, index);
+        let reason = pick_reason(PacketType::Auth, index);
         Packet::Auth(Auth { reason, authentication: Some(authentication), properties })
     });
     prop_oneof![disconnect, auth].boxed()

@@ -1,11 +1,11 @@
-//! The codec from outside: bytes in, packets or faults out, and back.
+//! Tests of the codec through its public API.
 
 mod bytes;
 mod connect;
 mod encoded;
 mod generate;
 mod packets;
-mod robust;
+mod robustness;
 mod round_trip;
 mod strictness;
 mod topics;

@@ -1,4 +1,4 @@
-//! Each packet but CONNECT as bytes and as a value, in the versions that have it.
+//! Wire format of every packet except CONNECT, in each version that has the packet.
 
 use bytes::{Bytes, BytesMut};
 use revoq_mqtt::Version::{V5, V31, V311};
@@ -9,7 +9,7 @@ use revoq_mqtt::{
     UnsubAck, Unsubscribe, UserProperties, decode, encode,
 };
 
-use crate::bytes::{both_ways, frame, prop, props, s, user};
+use crate::bytes::{assert_round_trip, frame, prop, props, s, user};
 
 fn text(text: &str) -> Text {
     text.parse().expect("legal")
@@ -19,12 +19,12 @@ fn id(id: u16) -> PacketId {
     PacketId::new(id).expect("not zero")
 }
 
-fn explained() -> AckProperties {
+fn ack_properties() -> AckProperties {
     let user_properties = UserProperties::from_iter([(text("k"), text("v"))]);
     AckProperties { reason_string: Some(text("why")), user_properties }
 }
 
-fn explained_bytes() -> Vec<u8> {
+fn ack_properties_bytes() -> Vec<u8> {
     props(&[&prop(0x1F, s("why")), &user("k", "v")])
 }
 
@@ -38,11 +38,16 @@ fn connack() {
         (ReasonCode::BadUserNameOrPassword, 4),
         (ReasonCode::NotAuthorized, 5),
     ] {
-        both_ways("return code", frame(0x20, &[&[0, code]]), V311, &Packet::ConnAck(ConnAck::new(reason)));
+        assert_round_trip(
+            "return code",
+            frame(0x20, &[&[0, code]]),
+            V311,
+            &Packet::ConnAck(ConnAck::new(reason)),
+        );
     }
     let mut present = ConnAck::new(ReasonCode::Success);
     present.session_present = true;
-    both_ways("session present", frame(0x20, &[&[1, 0]]), V311, &Packet::ConnAck(present.clone()));
+    assert_round_trip("session present", frame(0x20, &[&[1, 0]]), V311, &Packet::ConnAck(present.clone()));
     let mut out = BytesMut::new();
     encode(&Packet::ConnAck(present), V31, &mut out).expect("legal");
     assert_eq!(out[..], [0x20, 2, 0, 0], "3.1 has no session present flag");
@@ -88,9 +93,9 @@ fn connack_properties() {
     ]);
     let packet =
         ConnAck { session_present: true, reason: ReasonCode::Success, properties: Box::new(properties) };
-    both_ways("all", frame(0x20, &[&[1, 0], &bytes]), V5, &Packet::ConnAck(packet));
+    assert_round_trip("all", frame(0x20, &[&[1, 0], &bytes]), V5, &Packet::ConnAck(packet));
     let refusal = ConnAck::new(ReasonCode::Banned);
-    both_ways("none", frame(0x20, &[&[0, 0x8A, 0]]), V5, &Packet::ConnAck(refusal));
+    assert_round_trip("none", frame(0x20, &[&[0, 0x8A, 0]]), V5, &Packet::ConnAck(refusal));
 }
 
 fn publish() -> Publish {
@@ -107,13 +112,18 @@ fn publish() -> Publish {
 
 #[test]
 fn publish_flags() {
-    both_ways("QoS 0", frame(0x30, &[&s("a/b"), b"hi"]), V311, &Packet::Publish(publish()));
-    let twice =
+    assert_round_trip("QoS 0", frame(0x30, &[&s("a/b"), b"hi"]), V311, &Packet::Publish(publish()));
+    let qos_2 =
         Publish { dup: true, qos: QoS::ExactlyOnce, retain: true, packet_id: Some(id(258)), ..publish() };
-    both_ways("QoS 2", frame(0x3D, &[&s("a/b"), &[1, 2], b"hi"]), V31, &Packet::Publish(twice.clone()));
-    both_ways("version 5", frame(0x3D, &[&s("a/b"), &[1, 2, 0], b"hi"]), V5, &Packet::Publish(twice));
+    assert_round_trip(
+        "QoS 2",
+        frame(0x3D, &[&s("a/b"), &[1, 2], b"hi"]),
+        V31,
+        &Packet::Publish(qos_2.clone()),
+    );
+    assert_round_trip("version 5", frame(0x3D, &[&s("a/b"), &[1, 2, 0], b"hi"]), V5, &Packet::Publish(qos_2));
     let empty = Publish { payload: Bytes::new(), ..publish() };
-    both_ways("no payload", frame(0x30, &[&s("a/b")]), V311, &Packet::Publish(empty));
+    assert_round_trip("no payload", frame(0x30, &[&s("a/b")]), V311, &Packet::Publish(empty));
 }
 
 #[test]
@@ -149,11 +159,11 @@ fn publish_properties() {
         &user("k", "2"),
     ]);
     let packet = Publish { properties, ..publish() };
-    both_ways("all", frame(0x30, &[&s("a/b"), &bytes, b"hi"]), V5, &Packet::Publish(packet));
+    assert_round_trip("all", frame(0x30, &[&s("a/b"), &bytes, b"hi"]), V5, &Packet::Publish(packet));
 }
 
 #[test]
-fn forwarded_properties_keep_their_order_around_others() {
+fn forwarded_properties_keep_their_order_when_interleaved() {
     let scattered =
         props(&[&user("a", "1"), &prop(0x02, [0; 4]), &user("b", "2"), &prop(0x23, [0, 1]), &user("a", "3")]);
     let packet = decode(frame(0x30, &[&s("t"), &scattered]), V5).expect("legal");
@@ -165,7 +175,7 @@ fn forwarded_properties_keep_their_order_around_others() {
 }
 
 #[test]
-fn what_decoding_yields_are_slices_of_the_frame() {
+fn decoded_fields_are_slices_of_the_frame() {
     let frame = frame(0x30, &[&s("a/b"), &props(&[&user("k", "v")]), b"payload"]);
     let within = |part: &[u8]| frame.as_ptr_range().contains(&part.as_ptr());
     let Packet::Publish(publish) = decode(frame.clone(), V5).expect("legal") else { panic!("a PUBLISH") };
@@ -181,13 +191,23 @@ fn acknowledgements() {
     for (first, wrap) in kinds {
         let bare = wrap(Ack::new(id(7), ReasonCode::Success));
         for version in [V31, V311, V5] {
-            both_ways("bare", frame(first, &[&[0, 7]]), version, &bare);
+            assert_round_trip("bare", frame(first, &[&[0, 7]]), version, &bare);
         }
         let reason =
             if first < 0x60 { ReasonCode::QuotaExceeded } else { ReasonCode::PacketIdentifierNotFound };
-        both_ways("reason", frame(first, &[&[0, 7, reason.code()]]), V5, &wrap(Ack::new(id(7), reason)));
-        let full = wrap(Ack { packet_id: id(7), reason, properties: explained() });
-        both_ways("full", frame(first, &[&[0, 7, reason.code()], &explained_bytes()]), V5, &full);
+        assert_round_trip(
+            "reason",
+            frame(first, &[&[0, 7, reason.code()]]),
+            V5,
+            &wrap(Ack::new(id(7), reason)),
+        );
+        let full = wrap(Ack { packet_id: id(7), reason, properties: ack_properties() });
+        assert_round_trip(
+            "full",
+            frame(first, &[&[0, 7, reason.code()], &ack_properties_bytes()]),
+            V5,
+            &full,
+        );
     }
 }
 
@@ -211,90 +231,99 @@ fn subscribe_and_unsubscribe() {
     };
     let properties = props(&[&prop(0x0B, [0x80, 1]), &user("k", "v")]);
     let bytes = frame(0x82, &[&[0, 1], &properties, &s("a/+"), &[0x2E], &s("#"), &[0]]);
-    both_ways("version 5", bytes, V5, &Packet::Subscribe(subscribe.clone()));
+    assert_round_trip("version 5", bytes, V5, &Packet::Subscribe(subscribe.clone()));
     subscribe.subscription_id = None;
     subscribe.user_properties = UserProperties::default();
     subscribe.subscriptions[0].options = SubscribeOptions { qos: QoS::ExactlyOnce, ..Default::default() };
     let bytes = frame(0x82, &[&[0, 1], &s("a/+"), &[2], &s("#"), &[0]]);
-    both_ways("3.1.1", bytes, V311, &Packet::Subscribe(subscribe));
+    assert_round_trip("3.1.1", bytes, V311, &Packet::Subscribe(subscribe));
 
     let user_properties = UserProperties::default();
     let unsubscribe =
         Unsubscribe { packet_id: id(2), user_properties, filters: vec![filter("a/+"), filter("#")] };
     let packet = Packet::Unsubscribe(unsubscribe);
-    both_ways("3.1", frame(0xA2, &[&[0, 2], &s("a/+"), &s("#")]), V31, &packet);
-    both_ways("version 5", frame(0xA2, &[&[0, 2, 0], &s("a/+"), &s("#")]), V5, &packet);
+    assert_round_trip("3.1", frame(0xA2, &[&[0, 2], &s("a/+"), &s("#")]), V31, &packet);
+    assert_round_trip("version 5", frame(0xA2, &[&[0, 2, 0], &s("a/+"), &s("#")]), V5, &packet);
 }
 
 #[test]
 fn suback_and_unsuback() {
     let reasons = vec![ReasonCode::GrantedQos1, ReasonCode::NotAuthorized];
-    let packet = Packet::SubAck(SubAck { packet_id: id(1), reasons, properties: explained() });
-    both_ways("version 5", frame(0x90, &[&[0, 1], &explained_bytes(), &[1, 0x87]]), V5, &packet);
+    let packet = Packet::SubAck(SubAck { packet_id: id(1), reasons, properties: ack_properties() });
+    assert_round_trip("version 5", frame(0x90, &[&[0, 1], &ack_properties_bytes(), &[1, 0x87]]), V5, &packet);
     let mut out = BytesMut::new();
     encode(&packet, V311, &mut out).expect("legal");
-    assert_eq!(out[..], [0x90, 4, 0, 1, 1, 0x80], "3.1.1 has one failure");
+    assert_eq!(out[..], [0x90, 4, 0, 1, 1, 0x80], "3.1.1 has a single failure code");
 
     let reasons = vec![ReasonCode::Success, ReasonCode::NoSubscriptionExisted];
     let unsuback = UnsubAck { packet_id: id(1), reasons, properties: AckProperties::default() };
-    both_ways("version 5", frame(0xB0, &[&[0, 1, 0, 0, 0x11]]), V5, &Packet::UnsubAck(unsuback.clone()));
+    assert_round_trip(
+        "version 5",
+        frame(0xB0, &[&[0, 1, 0, 0, 0x11]]),
+        V5,
+        &Packet::UnsubAck(unsuback.clone()),
+    );
     let unsuback = UnsubAck { reasons: Vec::new(), ..unsuback };
-    both_ways("3.1.1", frame(0xB0, &[&[0, 1]]), V311, &Packet::UnsubAck(unsuback));
+    assert_round_trip("3.1.1", frame(0xB0, &[&[0, 1]]), V311, &Packet::UnsubAck(unsuback));
 }
 
 #[test]
 fn ping_disconnect_auth() {
     for version in [V31, V311, V5] {
-        both_ways("PINGREQ", frame(0xC0, &[]), version, &Packet::PingReq);
-        both_ways("PINGRESP", frame(0xD0, &[]), version, &Packet::PingResp);
+        assert_round_trip("PINGREQ", frame(0xC0, &[]), version, &Packet::PingReq);
+        assert_round_trip("PINGRESP", frame(0xD0, &[]), version, &Packet::PingResp);
         let normal = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
-        both_ways("DISCONNECT", frame(0xE0, &[]), version, &normal);
+        assert_round_trip("DISCONNECT", frame(0xE0, &[]), version, &normal);
     }
     let cut = Disconnect::new(ReasonCode::AdministrativeAction);
-    both_ways("reason", frame(0xE0, &[&[0x98]]), V5, &Packet::Disconnect(cut.clone()));
+    assert_round_trip("reason", frame(0xE0, &[&[0x98]]), V5, &Packet::Disconnect(cut.clone()));
     let full = Disconnect {
         session_expiry_s: Some(1),
         server_reference: Some(text("other")),
-        properties: explained(),
+        properties: ack_properties(),
         ..cut
     };
     let properties =
         props(&[&prop(0x11, [0, 0, 0, 1]), &prop(0x1C, s("other")), &prop(0x1F, s("why")), &user("k", "v")]);
-    both_ways("full", frame(0xE0, &[&[0x98], &properties]), V5, &Packet::Disconnect(full));
+    assert_round_trip("full", frame(0xE0, &[&[0x98], &properties]), V5, &Packet::Disconnect(full));
 
     let authentication = Some(Authentication { method: text("m"), data: Some(Bytes::from_static(b"d")) });
-    let auth = Auth { reason: ReasonCode::ContinueAuthentication, authentication, properties: explained() };
+    let auth =
+        Auth { reason: ReasonCode::ContinueAuthentication, authentication, properties: ack_properties() };
     let properties =
         props(&[&prop(0x15, s("m")), &prop(0x16, s("d")), &prop(0x1F, s("why")), &user("k", "v")]);
-    both_ways("AUTH", frame(0xF0, &[&[0x18], &properties]), V5, &Packet::Auth(auth.clone()));
+    assert_round_trip("AUTH", frame(0xF0, &[&[0x18], &properties]), V5, &Packet::Auth(auth.clone()));
     let mut out = BytesMut::from(&b"kept"[..]);
     assert_eq!(encode(&Packet::Auth(auth), V311, &mut out), Err(EncodeError::Version("AUTH")));
     assert_eq!(&out[..], b"kept");
 }
 
 #[test]
-fn contradictions_are_not_encoded() {
-    let refused = |packet: Packet, version| {
+fn invalid_field_combinations_are_not_encoded() {
+    let assert_rejected = |packet: Packet, version| {
         let mut out = BytesMut::from(&b"kept"[..]);
         let error = encode(&packet, version, &mut out).expect_err("a contradiction");
         assert_eq!(&out[..], b"kept", "{error}");
     };
-    refused(Packet::Publish(Publish { dup: true, ..publish() }), V5);
-    refused(Packet::Publish(Publish { packet_id: Some(id(1)), ..publish() }), V5);
-    refused(Packet::Publish(Publish { qos: QoS::AtLeastOnce, ..publish() }), V311);
-    refused(Packet::Publish(Publish { topic: revoq_mqtt::Topic::unnamed(), ..publish() }), V311);
-    refused(Packet::PubAck(Ack::new(id(1), ReasonCode::SessionTakenOver)), V5);
+    assert_rejected(Packet::Publish(Publish { dup: true, ..publish() }), V5);
+    assert_rejected(Packet::Publish(Publish { packet_id: Some(id(1)), ..publish() }), V5);
+    assert_rejected(Packet::Publish(Publish { qos: QoS::AtLeastOnce, ..publish() }), V311);
+    assert_rejected(Packet::Publish(Publish { topic: revoq_mqtt::Topic::unnamed(), ..publish() }), V311);
+    assert_rejected(Packet::PubAck(Ack::new(id(1), ReasonCode::SessionTakenOver)), V5);
     let reasons = Vec::new();
-    refused(Packet::SubAck(SubAck { packet_id: id(1), reasons, properties: AckProperties::default() }), V5);
+    assert_rejected(
+        Packet::SubAck(SubAck { packet_id: id(1), reasons, properties: AckProperties::default() }),
+        V5,
+    );
     let mut connack = ConnAck::new(ReasonCode::Banned);
     connack.session_present = true;
-    refused(Packet::ConnAck(connack), V5);
+    assert_rejected(Packet::ConnAck(connack), V5);
     let mut connect = revoq_mqtt::Connect::new(V311, "c".parse().expect("legal"));
     connect.password = Some(Bytes::from_static(b"p"));
-    refused(Packet::Connect(Box::new(connect.clone())), V5);
+    assert_rejected(Packet::Connect(Box::new(connect.clone())), V5);
     connect.version = V5;
     connect.password = Some(Bytes::from(vec![0; 65_536]));
-    refused(Packet::Connect(Box::new(connect)), V5);
+    assert_rejected(Packet::Connect(Box::new(connect)), V5);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What is encoded is decoded to the same, at any cut, in every version.
+//! Encoding and decoding round-trip in every version, and `peek` handles every prefix of a packet.
 
 use bytes::BytesMut;
 use proptest::prelude::*;
@@ -25,9 +25,9 @@ fn round_trip(packet: &Packet, version: Version) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// The length before a packet has one to three bytes, and so has that before its properties.
+/// Covers the boundaries where Remaining Length and Property Length grow from one byte to two and three.
 #[test]
-fn lengths_around_a_byte_more() {
+fn lengths_at_varint_boundaries() {
     for len in [120, 121, 122, 123, 124, 125, 126, 127, 128, 16_370, 16_375, 16_379, 16_380, 16_383, 16_384] {
         let text: Text = "x".repeat(len).parse().expect("a text");
         let mut ack = Ack::new(PacketId::FIRST, ReasonCode::UnspecifiedError);

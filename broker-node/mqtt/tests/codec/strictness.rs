@@ -1,29 +1,29 @@
-//! Packets of version 5 with a known verdict, many of which codecs in the field get wrong.
+//! Valid and invalid MQTT 5.0 packets, many of which other codecs get wrong.
 
 use bytes::Bytes;
 use revoq_mqtt::Fault::{self, *};
 use revoq_mqtt::Version::V5;
 
-use crate::bytes::{accepted, frame, prop, props, refused, s, user, varint};
+use crate::bytes::{assert_accepted, assert_rejected, frame, prop, props, s, user, varint};
 
-/// CONNECT of version 5 with these flags and properties; the payload follows.
+/// Builds an MQTT 5.0 CONNECT.
 fn connect(flags: u8, properties: &[&[u8]], payload: &[&[u8]]) -> Bytes {
     let head = [s("MQTT"), vec![5, flags, 0, 60], props(properties)].concat();
     frame(0x10, &[&head, &payload.concat()])
 }
 
-/// PUBLISH of QoS 0 with these properties.
+/// Builds a QoS 0 PUBLISH.
 fn publish(topic: impl AsRef<[u8]>, properties: &[&[u8]]) -> Bytes {
     frame(0x30, &[&s(topic), &props(properties), b"payload"])
 }
 
-/// SUBSCRIBE to one filter.
+/// Builds a SUBSCRIBE with one filter.
 fn subscribe(filter: &str, options: u8) -> Bytes {
     frame(0x82, &[&[0, 1, 0], &s(filter), &[options]])
 }
 
 #[test]
-fn legal_packets_are_accepted() {
+fn valid_packets_are_accepted() {
     let longest = "x".repeat(65_535);
     let cases: Vec<(&str, Bytes)> = vec![
         ("message expiry 0", publish("a", &[&prop(0x02, [0; 4])])),
@@ -45,8 +45,8 @@ fn legal_packets_are_accepted() {
         ("only a slash", publish("/", &[])),
         ("longest topic", publish(longest, &[])),
         ("empty level in filter", subscribe("a//b", 0)),
-        ("lonely +", subscribe("+", 0)),
-        ("lonely #", subscribe("#", 0)),
+        ("single +", subscribe("+", 0)),
+        ("single #", subscribe("#", 0)),
         ("a/+/b/#", subscribe("a/+/b/#", 0x2E)),
         ("shared wildcard", subscribe("$share/g/#", 1)),
         ("shared slash", subscribe("$share/g//", 1)),
@@ -58,7 +58,7 @@ fn legal_packets_are_accepted() {
         ("AUTH without reason", frame(0xF0, &[])),
     ];
     for (name, frame) in cases {
-        accepted(name, frame, V5);
+        assert_accepted(name, frame, V5);
     }
 }
 
@@ -70,7 +70,7 @@ fn strings_ids_and_flags() {
         ("U+0000 in client id", connect(2, &[], &[&s("c\0")]), NullCharacter),
         ("surrogate in topic", publish(b"a\xED\xA0\x80", &[]), Utf8),
         ("overlong encoding", publish(b"\xC1\x81", &[]), Utf8),
-        ("cut character", publish(b"a\xE2\x82", &[]), Utf8),
+        ("truncated character", publish(b"a\xE2\x82", &[]), Utf8),
         ("DUP with QoS 0", frame(0x38, &[&s("a"), &[0]]), Dup),
         ("QoS 3", frame(0x36, &[&s("a"), &[0, 1, 0]]), Qos),
         ("packet id 0 in PUBLISH", frame(0x32, &[&s("a"), &[0, 0, 0]]), PacketId),
@@ -93,7 +93,7 @@ fn strings_ids_and_flags() {
         ),
     ];
     for (name, frame, fault) in cases {
-        refused(name, frame, V5, fault);
+        assert_rejected(name, frame, V5, fault);
     }
 }
 
@@ -131,7 +131,7 @@ fn topics_and_filters() {
         ("UNSUBSCRIBE from a+", unsubscribe("a+"), FilterWildcard),
     ];
     for (name, frame, fault) in cases {
-        refused(name, frame, V5, fault);
+        assert_rejected(name, frame, V5, fault);
     }
 }
 
@@ -148,10 +148,14 @@ fn properties() {
         ("request response information 2", connect(&[&prop(0x19, [2])]), PropertyValue),
         ("subscription identifier 0", subscribe(&[&prop(0x0B, [0])]), PropertyValue),
         ("two subscription identifiers", subscribe(&[&prop(0x0B, [1]), &prop(0x0B, [1])]), PropertyRepeated),
-        ("foreign property in PUBLISH", publish("a", &[&prop(0x11, [0; 4])]), Property),
-        ("foreign property in CONNECT", connect(&[&prop(0x23, [0, 1])]), Property),
-        ("foreign property in SUBSCRIBE", subscribe(&[&prop(0x1F, s("r"))]), Property),
-        ("foreign property in PUBACK", frame(0x40, &[&[0, 1, 0], &props(&[&prop(0x11, [0; 4])])]), Property),
+        ("disallowed property in PUBLISH", publish("a", &[&prop(0x11, [0; 4])]), Property),
+        ("disallowed property in CONNECT", connect(&[&prop(0x23, [0, 1])]), Property),
+        ("disallowed property in SUBSCRIBE", subscribe(&[&prop(0x1F, s("r"))]), Property),
+        (
+            "disallowed property in PUBACK",
+            frame(0x40, &[&[0, 1, 0], &props(&[&prop(0x11, [0; 4])])]),
+            Property,
+        ),
         ("unknown property", publish("a", &[&prop(0x7F, [0])]), Property),
         ("property repeated", publish("a", &[&prop(0x02, [0; 4]), &prop(0x02, [0; 4])]), PropertyRepeated),
         (
@@ -170,7 +174,7 @@ fn properties() {
         ),
     ];
     for (name, frame, fault) in cases {
-        refused(name, frame, V5, fault);
+        assert_rejected(name, frame, V5, fault);
     }
 }
 
@@ -190,19 +194,19 @@ fn connect_flags_and_reason_codes() {
         ("CONNACK without properties", frame(0x20, &[&[0, 0]]), Truncated),
         ("maximum QoS 2", frame(0x20, &[&[0, 0], &props(&[&prop(0x24, [2])])]), PropertyValue),
         ("unknown reason in PUBACK", frame(0x40, &[&[0, 1, 0x7F]]), ReasonCode),
-        ("foreign reason in PUBACK", frame(0x40, &[&[0, 1, 0x8E]]), ReasonCode),
-        ("foreign reason in PUBREL", frame(0x62, &[&[0, 1, 0x10]]), ReasonCode),
-        ("foreign reason in SUBACK", frame(0x90, &[&[0, 1, 0, 0x11]]), ReasonCode),
-        ("foreign reason in DISCONNECT", frame(0xE0, &[&[0x01]]), ReasonCode),
-        ("foreign reason in AUTH", frame(0xF0, &[&[0x87, 0]]), ReasonCode),
+        ("disallowed reason in PUBACK", frame(0x40, &[&[0, 1, 0x8E]]), ReasonCode),
+        ("disallowed reason in PUBREL", frame(0x62, &[&[0, 1, 0x10]]), ReasonCode),
+        ("disallowed reason in SUBACK", frame(0x90, &[&[0, 1, 0, 0x11]]), ReasonCode),
+        ("disallowed reason in DISCONNECT", frame(0xE0, &[&[0x01]]), ReasonCode),
+        ("disallowed reason in AUTH", frame(0xF0, &[&[0x87, 0]]), ReasonCode),
         ("SUBACK without reason", frame(0x90, &[&[0, 1, 0]]), Empty),
         ("trailing bytes in PUBACK", frame(0x40, &[&[0, 1, 0, 0, 9]]), TrailingBytes),
         ("trailing bytes in DISCONNECT", frame(0xE0, &[&[0, 0, 9]]), TrailingBytes),
-        ("frame shorter than it says", Bytes::from_static(&[0x40, 3, 0, 1]), Truncated),
-        ("frame longer than it says", Bytes::from_static(&[0x40, 2, 0, 1, 0]), TrailingBytes),
+        ("frame shorter than its remaining length", Bytes::from_static(&[0x40, 3, 0, 1]), Truncated),
+        ("frame longer than its remaining length", Bytes::from_static(&[0x40, 2, 0, 1, 0]), TrailingBytes),
         ("no frame", Bytes::new(), Truncated),
     ];
     for (name, frame, fault) in cases {
-        refused(name, frame, V5, fault);
+        assert_rejected(name, frame, V5, fault);
     }
 }

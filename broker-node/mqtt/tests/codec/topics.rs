@@ -1,4 +1,4 @@
-//! Topic names and filters, and the yardstick of matching itself against another way to say it.
+//! Topic names and filters. The reference matcher is checked against an independent implementation.
 
 use proptest::prelude::*;
 use revoq_mqtt::{Fault, Level, Topic, TopicFilter, matches};
@@ -10,8 +10,8 @@ fn matched(filter: &str, topic: &str) -> bool {
 }
 
 #[test]
-fn the_standards_examples() {
-    // 4.7.1.2, 4.7.1.3, 4.7.2 and 4.7.3, the non-normative comments.
+fn examples_from_the_standard() {
+    // From the non-normative comments in 4.7.1.2, 4.7.1.3, 4.7.2 and 4.7.3.
     let yes = [
         ("sport/tennis/player1/#", "sport/tennis/player1"),
         ("sport/tennis/player1/#", "sport/tennis/player1/ranking"),
@@ -49,7 +49,7 @@ fn the_standards_examples() {
 }
 
 #[test]
-fn shares_are_taken_apart() {
+fn shared_subscriptions_are_parsed() {
     let filter: TopicFilter = "$share/group/a/+".parse().expect("legal");
     let (group, inner) = filter.share().expect("shared");
     assert_eq!((group.as_str(), inner.as_str()), ("group", "a/+"));
@@ -80,7 +80,7 @@ fn levels() {
     assert!(filter.has_wildcard());
 }
 
-/// Matching once more, by recursion over strings.
+/// An independent, recursive matcher.
 fn oracle(filter: &[&str], topic: &[&str]) -> bool {
     match (filter, topic) {
         (["#"], _) => true,
@@ -93,7 +93,7 @@ fn oracle(filter: &[&str], topic: &[&str]) -> bool {
 
 proptest! {
     #[test]
-    fn matching_agrees_with_recursion(filter in generate::filter(), topic in generate::topic()) {
+    fn matching_agrees_with_the_recursive_matcher(filter in generate::filter(), topic in generate::topic()) {
         let hidden = topic.as_str().starts_with('$') && filter.as_str().starts_with(['+', '#']);
         let filter_levels: Vec<&str> = filter.as_str().split('/').collect();
         let topic_levels: Vec<&str> = topic.as_str().split('/').collect();

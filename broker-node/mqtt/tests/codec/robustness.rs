@@ -1,4 +1,4 @@
-//! Bytes that nobody meant as a packet.
+//! Robustness against random, mutated and truncated input.
 
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
@@ -7,8 +7,8 @@ use revoq_mqtt::{Fault, PACKET_SIZE_MAX, Peek, Version, decode, encode, peek};
 
 use crate::generate;
 
-/// Decodes as a driver does: frame by frame, with a limit. What decodes must survive another round.
-fn drive(mut input: &[u8], version: Version, limit: u32) -> Result<(), TestCaseError> {
+/// Decodes frame by frame with a size limit, as a driver does. Every packet that decodes must round-trip.
+fn decode_stream(mut input: &[u8], version: Version, limit: u32) -> Result<(), TestCaseError> {
     loop {
         match peek(input, limit) {
             Ok(Peek::Need(more)) => {
@@ -19,7 +19,7 @@ fn drive(mut input: &[u8], version: Version, limit: u32) -> Result<(), TestCaseE
             }
             Ok(Peek::Frame(len)) => {
                 prop_assert!(len <= limit as usize && len >= 2);
-                again(Bytes::copy_from_slice(&input[..len]), version)?;
+                check_round_trip(Bytes::copy_from_slice(&input[..len]), version)?;
                 input = &input[len..];
             }
             Err(_) => return Ok(()),
@@ -27,18 +27,18 @@ fn drive(mut input: &[u8], version: Version, limit: u32) -> Result<(), TestCaseE
     }
 }
 
-fn again(frame: Bytes, version: Version) -> Result<(), TestCaseError> {
+fn check_round_trip(frame: Bytes, version: Version) -> Result<(), TestCaseError> {
     if let Ok(packet) = decode(frame, version) {
         let mut out = BytesMut::new();
-        encode(&packet, version, &mut out).expect("what was decoded is legal");
+        encode(&packet, version, &mut out).expect("a decoded packet can be encoded");
         prop_assert_eq!(decode(out.freeze(), version), Ok(packet));
     }
     Ok(())
 }
 
 #[test]
-fn the_limit_acts_on_the_header_alone() {
-    // 256 MiB announced, three bytes there.
+fn the_size_limit_is_enforced_from_the_header_alone() {
+    // The header announces 256 MiB, but none of the body has arrived.
     let header = [0x30, 0xFF, 0xFF, 0xFF, 0x7F];
     assert_eq!(peek(&header[..4], 1024), Ok(Peek::Need(1)));
     assert_eq!(peek(&header, 1024).expect_err("too large").fault, Fault::PacketTooLarge);
@@ -50,7 +50,7 @@ fn the_limit_acts_on_the_header_alone() {
 }
 
 #[test]
-fn a_property_bomb_is_decoded_in_its_own_bytes() {
+fn a_property_bomb_is_decoded_without_copying() {
     let bomb = [&[0x26, 0, 0, 0, 0][..]; 20_000].concat();
     let packet = crate::bytes::frame(0x30, &[&crate::bytes::s("a"), &crate::bytes::props(&[&bomb])]);
     let range = packet.as_ptr_range();
@@ -66,14 +66,14 @@ proptest! {
 
     #[test]
     fn random_bytes(bytes in vec(any::<u8>(), 0..200), version in generate::version(), limit in 0..300_u32) {
-        drive(&bytes, version, limit)?;
-        // Without the driver's care too.
+        decode_stream(&bytes, version, limit)?;
+        // Also decode without calling `peek` first.
         let _ = decode(Bytes::from(bytes), version);
     }
 
     #[test]
     fn random_bodies(first in any::<u8>(), body in vec(any::<u8>(), 0..120), version in generate::version()) {
-        again(crate::bytes::frame(first, &[&body]), version)?;
+        check_round_trip(crate::bytes::frame(first, &[&body]), version)?;
     }
 
     #[test]
@@ -88,7 +88,7 @@ proptest! {
             let at = index.index(out.len());
             out[at] = byte;
         }
-        drive(&out, read_as, 1024)?;
+        decode_stream(&out, read_as, 1024)?;
     }
 
     #[test]
@@ -101,7 +101,7 @@ proptest! {
         let body_at = 1 + out[1..].iter().position(|byte| byte & 0x80 == 0).expect("a length") + 1;
         let body = &out[body_at..];
         if !body.is_empty() {
-            again(crate::bytes::frame(out[0], &[&body[..cut.index(body.len())]]), Version::V5)?;
+            check_round_trip(crate::bytes::frame(out[0], &[&body[..cut.index(body.len())]]), Version::V5)?;
         }
     }
 }
