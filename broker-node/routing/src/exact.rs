@@ -1,22 +1,22 @@
 use std::hash::Hash;
 
-use crate::hash::{HashKeys, Names, give_back};
+use crate::hash::{HashKeys, SeededMap, shrink_if_sparse};
 use crate::targets::Targets;
 
-/// Filters without wildcards.
+/// Subscriptions whose filters have no wildcards.
 #[derive(Clone)]
-pub(crate) struct Exact<T, O> {
-    /// The keys are copies: a slice of the packet would keep its whole frame in memory.
-    filters: Names<Box<[u8]>, Targets<T, O>>,
+pub(crate) struct ExactTable<T, O> {
+    /// The keys are copied, because a slice of the packet would keep its whole frame in memory.
+    filters: SeededMap<Box<[u8]>, Targets<T, O>>,
 }
 
-impl<T, O> Exact<T, O> {
-    pub(crate) fn new(keys: HashKeys) -> Exact<T, O> {
-        Exact { filters: Names::with_hasher(keys.hasher()) }
+impl<T, O> ExactTable<T, O> {
+    pub(crate) fn new(keys: HashKeys) -> ExactTable<T, O> {
+        ExactTable { filters: SeededMap::with_hasher(keys.hasher()) }
     }
 }
 
-impl<T: Copy + Eq + Hash, O> Exact<T, O> {
+impl<T: Copy + Eq + Hash, O> ExactTable<T, O> {
     pub(crate) fn len(&self) -> usize {
         self.filters.len()
     }
@@ -36,7 +36,7 @@ impl<T: Copy + Eq + Hash, O> Exact<T, O> {
         let (_, options) = targets.remove(target)?;
         if targets.is_empty() {
             self.filters.remove(filter);
-            give_back(&mut self.filters);
+            shrink_if_sparse(&mut self.filters);
         }
         Some(options)
     }

@@ -3,18 +3,20 @@ use std::hash::Hash;
 
 use ahash::RandomState;
 
-/// A map of names that peers choose.
-pub(crate) type Names<K, V> = HashMap<K, V, RandomState>;
+/// A hash map whose keys are chosen by untrusted peers.
+pub(crate) type SeededMap<K, V> = HashMap<K, V, RandomState>;
 
-/// After a removal: gives memory back when three quarters of it or more are free.
-pub(crate) fn give_back<K: Eq + Hash, V>(names: &mut Names<K, V>) {
-    if names.len() * 4 <= names.capacity() {
-        names.shrink_to(names.len() * 2);
+/// Shrinks the map if at least three quarters of its capacity are unused. Call it after a removal.
+pub(crate) fn shrink_if_sparse<K: Eq + Hash, V>(map: &mut SeededMap<K, V>) {
+    if map.len() * 4 <= map.capacity() {
+        map.shrink_to(map.len() * 2);
     }
 }
 
-/// Random numbers that nobody outside of the process knows: who does not know them cannot choose names that collide in the
-/// hash tables, and make each look-up a walk through all of them.
+/// Secret random seeds for the hash tables.
+///
+/// They prevent hash flooding: without them, a client cannot choose colliding names that turn every lookup
+/// into a linear scan.
 #[derive(Clone, Copy)]
 pub struct HashKeys([u64; 4]);
 

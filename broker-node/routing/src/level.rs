@@ -1,61 +1,63 @@
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 
-/// Bytes that find room in a [`Name`] itself: what makes it as large as the pointer, the length and the tag of a longer one.
-const SHORT_MAX: usize = 22;
+/// Maximum length of an inline [`LevelName`], chosen so that it is no larger than a heap name's pointer,
+/// length and tag.
+const INLINE_MAX: usize = 22;
 
-/// The name of a level, a copy: a slice of the packet would keep its whole frame in memory. Most are short, and stand where
-/// they are compared, without memory of their own to allocate and to visit.
+/// An owned topic level. It is a copy, because a slice of the packet would keep its whole frame in memory.
+///
+/// Most levels are short and are stored inline, which saves an allocation and a pointer dereference.
 #[derive(Clone)]
-pub(crate) enum Name {
-    Short(u8, [u8; SHORT_MAX]),
-    Long(Box<[u8]>),
+pub(crate) enum LevelName {
+    Inline(u8, [u8; INLINE_MAX]),
+    Heap(Box<[u8]>),
 }
 
-impl From<&[u8]> for Name {
-    fn from(bytes: &[u8]) -> Name {
+impl From<&[u8]> for LevelName {
+    fn from(bytes: &[u8]) -> LevelName {
         match u8::try_from(bytes.len()) {
-            Ok(len) if bytes.len() <= SHORT_MAX => {
-                let mut short = [0; SHORT_MAX];
-                short[..bytes.len()].copy_from_slice(bytes);
-                Name::Short(len, short)
+            Ok(len) if bytes.len() <= INLINE_MAX => {
+                let mut inline = [0; INLINE_MAX];
+                inline[..bytes.len()].copy_from_slice(bytes);
+                LevelName::Inline(len, inline)
             }
-            _ => Name::Long(bytes.into()),
+            _ => LevelName::Heap(bytes.into()),
         }
     }
 }
 
-impl Name {
+impl LevelName {
     pub(crate) fn as_slice(&self) -> &[u8] {
         match self {
-            Name::Short(len, bytes) => &bytes[..usize::from(*len)],
-            Name::Long(bytes) => bytes,
+            LevelName::Inline(len, bytes) => &bytes[..usize::from(*len)],
+            LevelName::Heap(bytes) => bytes,
         }
     }
 }
 
-impl Borrow<[u8]> for Name {
+impl Borrow<[u8]> for LevelName {
     fn borrow(&self) -> &[u8] {
         self.as_slice()
     }
 }
 
-impl PartialEq for Name {
-    fn eq(&self, other: &Name) -> bool {
+impl PartialEq for LevelName {
+    fn eq(&self, other: &LevelName) -> bool {
         self.as_slice() == other.as_slice()
     }
 }
 
-impl Eq for Name {}
+impl Eq for LevelName {}
 
-impl Hash for Name {
-    // As slices do: they are what is looked up.
+impl Hash for LevelName {
+    // Must hash like `[u8]`, because lookups use a slice as the key.
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.as_slice().hash(state);
     }
 }
 
-/// The next level of a topic from `at` on: its bytes, and where the one after it starts; `None` past the last.
+/// Returns the level of `topic` that starts at offset `at`, and the offset of the next level if there is one.
 pub(crate) fn next_level(topic: &[u8], at: usize) -> (&[u8], Option<usize>) {
     let rest = &topic[at..];
     match rest.iter().position(|&byte| byte == b'/') {
@@ -72,13 +74,13 @@ mod tests {
 
     #[test]
     fn names_of_every_length_are_found_by_their_bytes() {
-        assert_eq!(size_of::<Name>(), 24);
+        assert_eq!(size_of::<LevelName>(), 24);
         let bytes: Vec<u8> = (0..64).collect();
-        let names: HashSet<Name> = (0..=64).map(|len| Name::from(&bytes[..len])).collect();
+        let names: HashSet<LevelName> = (0..=64).map(|len| LevelName::from(&bytes[..len])).collect();
         for len in 0..=64 {
             let name = names.get(&bytes[..len]).expect("it is there");
             assert_eq!(name.as_slice(), &bytes[..len]);
-            assert_eq!(matches!(name, Name::Short(..)), len <= SHORT_MAX);
+            assert_eq!(matches!(name, LevelName::Inline(..)), len <= INLINE_MAX);
         }
         assert!(!names.contains(&bytes[1..2]) && names.len() == 65);
     }

@@ -1,10 +1,13 @@
-//! Topic filters to targets: exact table and trie. Topic filters to retained messages: another trie.
+//! Topic matching for subscriptions, retained messages and other broker nodes.
 //!
-//! [`Table`] answers which subscriptions match a topic. Filters without wildcards, which most devices use, are found
-//! by one look-up in a hash table; the others stand in a trie over topic levels. Neither walks recursively, so
-//! that no filter is too deep for a stack, and both give memory back when filters go. [`Retained`] answers which topics
-//! match a filter, page by page, and [`Shared`]
-//! who of each group of a shared subscription gets a message. [`PeerInterest`] answers which other broker nodes want it.
+//! - [`Table`] finds the subscriptions that match a topic.
+//! - [`Shared`] selects the member of each shared subscription that receives a message.
+//! - [`Retained`] finds the retained messages that match a filter, page by page.
+//! - [`PeerInterest`] finds the other broker nodes that need a message.
+//!
+//! [`Table`] keeps filters without wildcards, which most devices use, in a hash table and finds them with one
+//! lookup. It keeps wildcard filters in a trie of topic levels. Neither is traversed recursively, so a deep
+//! filter cannot overflow the stack, and both release memory when filters are removed.
 
 mod exact;
 mod hash;

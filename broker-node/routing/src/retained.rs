@@ -1,14 +1,14 @@
-//! Retained messages by topic: a trie over topic levels, read page by page.
+//! The retained message store: a trie of topic levels with paginated lookup.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use revoq_mqtt::{Level, Topic, TopicFilter};
 
-/// Levels of a topic that can be kept: walks of the trie are recursive.
+/// Maximum number of levels in a retained topic. It bounds the recursion depth of trie traversals.
 pub const RETAINED_LEVELS_MAX: usize = 256;
 
-/// One value for each topic, found by filter.
+/// A map from topics to values that can be queried by topic filter.
 #[derive(Debug)]
 pub struct Retained<V> {
     root: Node<V>,
@@ -17,14 +17,14 @@ pub struct Retained<V> {
 
 #[derive(Debug)]
 struct Node<V> {
-    kept: Option<(Topic, V)>,
+    entry: Option<(Topic, V)>,
     children: BTreeMap<Box<[u8]>, Node<V>>,
 }
 
-/// Where a walk is: what of the filter is left, and, as long as it goes along the topic after which it begins, what of
-/// that is left.
+/// The state of a traversal: the unmatched levels of the filter, and the remaining levels of the topic to
+/// resume after. `after` is `None` once the traversal has passed that topic.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct Cursor<'a> {
     filter: &'a [Level<'a>],
     after: Option<&'a [&'a [u8]]>,
 }
@@ -37,35 +37,37 @@ impl<V> Default for Retained<V> {
 
 impl<V> Default for Node<V> {
     fn default() -> Node<V> {
-        Node { kept: None, children: BTreeMap::new() }
+        Node { entry: None, children: BTreeMap::new() }
     }
 }
 
 impl<V> Retained<V> {
-    /// Topics with a value.
+    /// Returns the number of stored topics.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether nothing is kept.
+    /// Returns whether the store is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The value of one topic.
+    /// Returns the value stored for `topic`.
     #[must_use]
     pub fn get(&self, topic: &Topic) -> Option<&V> {
         let mut node = &self.root;
         for level in topic.levels() {
             node = node.children.get(level)?;
         }
-        node.kept.as_ref().map(|(_, value)| value)
+        node.entry.as_ref().map(|(_, value)| value)
     }
 
-    /// Keeps a value in the place of the one before, which is given back. A topic of more than
-    /// [`RETAINED_LEVELS_MAX`] levels is not kept: the value itself is given back, as an error.
+    /// Stores a value and returns the previous one.
+    ///
+    /// A topic with more than [`RETAINED_LEVELS_MAX`] levels is rejected, and `value` is returned as the
+    /// error.
     pub fn insert(&mut self, topic: &Topic, value: V) -> Result<Option<V>, V> {
         if topic.levels().nth(RETAINED_LEVELS_MAX).is_some() {
             return Err(value);
@@ -77,12 +79,12 @@ impl<V> Retained<V> {
             }
             node = node.children.get_mut(level).expect("it is there now");
         }
-        let before = node.kept.replace((topic.detached(), value));
-        self.len += usize::from(before.is_none());
-        Ok(before.map(|(_, value)| value))
+        let previous = node.entry.replace((topic.detached(), value));
+        self.len += usize::from(previous.is_none());
+        Ok(previous.map(|(_, value)| value))
     }
 
-    /// Takes the value of one topic out.
+    /// Removes and returns the value stored for `topic`.
     pub fn remove(&mut self, topic: &Topic) -> Option<V> {
         let levels: Vec<&[u8]> = topic.levels().take(RETAINED_LEVELS_MAX + 1).collect();
         let removed = self.root.remove(&levels)?;
@@ -90,9 +92,11 @@ impl<V> Retained<V> {
         Some(removed)
     }
 
-    /// Calls `visit` with the topics that match `filter` and come after `after`, in the order of their levels, until it
-    /// says false. Wildcards do not match a first level that begins with `$` ([MQTT-4.7.2-1]). The name of a shared
-    /// subscription is not looked into.
+    /// Calls `visit` for each topic that matches `filter` and sorts after `after`, until `visit` returns
+    /// false.
+    ///
+    /// Topics are ordered level by level. Wildcards do not match a first level that starts with `$`
+    /// ([MQTT-4.7.2-1]). A shared subscription prefix is not stripped from `filter`.
     pub fn matches<'a>(
         &'a self,
         filter: &TopicFilter,
@@ -101,54 +105,54 @@ impl<V> Retained<V> {
     ) {
         let filter: Vec<Level<'_>> = filter.levels().collect();
         let after: Option<Vec<&[u8]>> = after.map(|topic| topic.levels().collect());
-        self.root.walk(Place { filter: &filter, after: after.as_deref() }, true, &mut visit);
+        self.root.walk(Cursor { filter: &filter, after: after.as_deref() }, true, &mut visit);
     }
 }
 
 impl<V> Node<V> {
     fn remove(&mut self, levels: &[&[u8]]) -> Option<V> {
         let Some((level, rest)) = levels.split_first() else {
-            return self.kept.take().map(|(_, value)| value);
+            return self.entry.take().map(|(_, value)| value);
         };
         let child = self.children.get_mut(*level)?;
         let removed = child.remove(rest);
-        if child.kept.is_none() && child.children.is_empty() {
+        if child.entry.is_none() && child.children.is_empty() {
             self.children.remove(*level);
         }
         removed
     }
 
-    /// False once `visit` has had enough.
+    /// Returns false once `visit` has asked to stop.
     fn walk<'a>(
         &'a self,
-        place: Place<'_>,
+        cursor: Cursor<'_>,
         is_root: bool,
         visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
     ) -> bool {
-        let Some((level, rest)) = place.filter.split_first() else { return self.show(place, visit) };
+        let Some((level, rest)) = cursor.filter.split_first() else { return self.visit_entry(cursor, visit) };
         match level {
             Level::Name(name) => {
-                let Some(after) = place.beyond(name) else { return true };
+                let Some(after) = cursor.descend(name) else { return true };
                 let child = self.children.get(*name);
-                child.is_none_or(|child| child.walk(Place { filter: rest, after }, false, visit))
+                child.is_none_or(|child| child.walk(Cursor { filter: rest, after }, false, visit))
             }
-            Level::Single => self.walk_children(place, rest, is_root, visit),
-            // `#` stays for what is below.
+            Level::Single => self.walk_children(cursor, rest, is_root, visit),
+            // `#` also matches all descendants, so it stays in the filter.
             Level::Multi => {
-                (is_root || self.show(place, visit))
-                    && self.walk_children(place, place.filter, is_root, visit)
+                (is_root || self.visit_entry(cursor, visit))
+                    && self.walk_children(cursor, cursor.filter, is_root, visit)
             }
         }
     }
 
     fn walk_children<'a>(
         &'a self,
-        place: Place<'_>,
+        cursor: Cursor<'_>,
         filter: &[Level<'_>],
         is_root: bool,
         visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
     ) -> bool {
-        let from = match place.after.and_then(<[_]>::first) {
+        let from = match cursor.after.and_then(<[_]>::first) {
             Some(first) => Bound::Included(*first),
             None => Bound::Unbounded,
         };
@@ -156,25 +160,30 @@ impl<V> Node<V> {
             if is_root && name.starts_with(b"$") {
                 continue;
             }
-            let Some(after) = place.beyond(name) else { continue };
-            if !child.walk(Place { filter, after }, false, visit) {
+            let Some(after) = cursor.descend(name) else { continue };
+            if !child.walk(Cursor { filter, after }, false, visit) {
                 return false;
             }
         }
         true
     }
 
-    fn show<'a>(&'a self, place: Place<'_>, visit: &mut impl FnMut(&'a Topic, &'a V) -> bool) -> bool {
-        match &self.kept {
-            Some((topic, value)) if place.after.is_none() => visit(topic, value),
+    fn visit_entry<'a>(
+        &'a self,
+        cursor: Cursor<'_>,
+        visit: &mut impl FnMut(&'a Topic, &'a V) -> bool,
+    ) -> bool {
+        match &self.entry {
+            Some((topic, value)) if cursor.after.is_none() => visit(topic, value),
             _ => true,
         }
     }
 }
 
-impl<'a> Place<'a> {
-    /// What is left of `after` below a level of this name; `None` if nothing below it comes after.
-    fn beyond(&self, name: &[u8]) -> Option<Option<&'a [&'a [u8]]>> {
+impl<'a> Cursor<'a> {
+    /// Returns the value of `after` for the child called `name`, or `None` if that whole subtree sorts before
+    /// the resume point.
+    fn descend(&self, name: &[u8]) -> Option<Option<&'a [&'a [u8]]>> {
         match self.after.and_then(<[_]>::split_first) {
             None => Some(None),
             Some((first, rest)) if *first == name => Some(Some(rest)),

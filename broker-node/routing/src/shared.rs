@@ -1,4 +1,4 @@
-//! Shared subscriptions (MQTT 5.0 section 4.8.2): groups, and who of each gets a message.
+//! Shared subscriptions (MQTT 5.0 section 4.8.2): groups and member selection.
 
 use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,30 +6,31 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use revoq_mqtt::{Topic, TopicFilter};
 
 use crate::Table;
-use crate::hash::{HashKeys, Names};
-use crate::strategy::{Draw, Strategy, jump, scale, stable_hash};
+use crate::hash::{HashKeys, SeededMap};
+use crate::strategy::{Draw, Strategy, jump_hash, scale, stable_hash};
 use crate::targets::Targets;
 
-/// The members of each shared subscription, with options `O`.
+/// The shared subscriptions of one broker node. Each member is a target `T` with options `O`.
 ///
-/// Filters are whole: `$share/NAME/FILTER`, or `$queue/FILTER` for the group without a name. Each filter is a group of its
-/// own; one member of it gets a message, by a [`Strategy`] that is the same for all groups.
+/// Filters include their prefix: `$share/NAME/FILTER`, or `$queue/FILTER` for the unnamed group. Each
+/// distinct filter is a separate group. A message goes to one member of each matching group, selected by a
+/// [`Strategy`] that applies to all groups.
 pub struct Shared<T, O> {
     strategy: Strategy,
     table: Table<usize, ()>,
-    /// The place of each group, by its whole filter.
-    places: Names<TopicFilter, usize>,
+    /// Index into `groups`, keyed by the full filter.
+    indexes: SeededMap<TopicFilter, usize>,
     groups: Vec<Group<T, O>>,
-    /// Places without a group.
+    /// Unused indexes in `groups`.
     free: Vec<usize>,
     members: usize,
 }
 
 struct Group<T, O> {
-    /// [`stable_hash`] of the whole filter, by which other broker nodes name it.
+    /// [`stable_hash`] of the full filter, which identifies the group across broker nodes.
     id: u64,
     members: Targets<T, O>,
-    /// The member whose turn it is, or that has the group for itself; modulo their number.
+    /// The next round-robin member or the current sticky member, modulo the number of members.
     turn: AtomicUsize,
 }
 
@@ -40,102 +41,106 @@ impl<T, O> Group<T, O> {
 }
 
 impl<T, O> Shared<T, O> {
-    /// No group, and how members will be chosen.
+    /// Creates an empty set of groups that selects members with `strategy`.
     #[must_use]
     pub fn new(strategy: Strategy, keys: HashKeys) -> Shared<T, O> {
         Shared {
             strategy,
             table: Table::new(keys),
-            places: Names::with_hasher(keys.hasher()),
+            indexes: SeededMap::with_hasher(keys.hasher()),
             groups: Vec::new(),
             free: Vec::new(),
             members: 0,
         }
     }
 
-    /// Groups.
+    /// Returns the number of groups.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.indexes.len()
     }
 
-    /// Members of all groups: subscriptions.
+    /// Returns the total number of members in all groups.
     #[must_use]
     pub fn members(&self) -> usize {
         self.members
     }
 
-    /// Whether there is no group.
+    /// Returns whether there are no groups.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.indexes.is_empty()
     }
 }
 
 impl<T: Copy + Eq + Hash, O: Clone> Shared<T, O> {
-    /// Makes `target` a member; the options that it had as one, if any. Does nothing where `filter` is no shared
-    /// subscription.
+    /// Adds `target` to the group, and returns its previous options if it was already a member. Does nothing
+    /// if `filter` is not a shared subscription.
     pub fn subscribe(&mut self, filter: &TopicFilter, target: T, options: O) -> Option<O> {
         let inner = filter.inner()?;
-        let place = match self.places.get(filter) {
-            Some(place) => *place,
+        let index = match self.indexes.get(filter) {
+            Some(index) => *index,
             None => {
                 let group = Group::new(stable_hash(filter.as_bytes()));
-                let place = match self.free.pop() {
-                    Some(place) => {
-                        self.groups[place] = group;
-                        place
+                let index = match self.free.pop() {
+                    Some(index) => {
+                        self.groups[index] = group;
+                        index
                     }
                     None => {
                         self.groups.push(group);
                         self.groups.len() - 1
                     }
                 };
-                self.places.insert(filter.detached(), place);
-                self.table.subscribe(&inner, place, ());
-                place
+                self.indexes.insert(filter.detached(), index);
+                self.table.subscribe(&inner, index, ());
+                index
             }
         };
-        let replaced = self.groups[place].join(target, options);
+        let replaced = self.groups[index].join(target, options);
         self.members += usize::from(replaced.is_none());
         replaced
     }
 
-    /// Whether `target` was a member.
+    /// Removes `target` from the group, and returns whether it was a member.
     pub fn unsubscribe(&mut self, filter: &TopicFilter, target: T) -> bool {
-        let Some(place) = self.places.get(filter).copied() else { return false };
-        let group = &mut self.groups[place];
+        let Some(index) = self.indexes.get(filter).copied() else { return false };
+        let group = &mut self.groups[index];
         let removed = group.leave(target);
         self.members -= usize::from(removed);
         if group.members.is_empty() {
             *group = Group::new(0);
-            self.places.remove(filter);
-            self.free.push(place);
+            self.indexes.remove(filter);
+            self.free.push(index);
             if let Some(inner) = filter.inner() {
-                self.table.unsubscribe(&inner, place);
+                self.table.unsubscribe(&inner, index);
             }
         }
         removed
     }
 
-    /// Offers a message to the members of every group that matches `topic` and `is_meant`, one by one, until `take` says that a
-    /// member has it: first to the one that the strategy chose. Where nobody takes it, all of a group are asked once more, with true:
-    /// for members that should only have it then. The number of groups in which one has it.
+    /// Offers a message to every group that matches `topic` and passes `is_selected`. Returns the number of
+    /// groups in which a member accepted it.
     ///
-    /// Groups are named by the [`stable_hash`] of their whole filter, as [`Group::id`](crate::Group::id) is.
+    /// `take` is called for one member after another, starting with the strategy's choice, until it returns
+    /// true. If every member declines, the group gets a second pass with the last argument set to true, for
+    /// members that should receive the message only as a last resort.
+    ///
+    /// Both callbacks identify a group by the [`stable_hash`] of its full filter, like
+    /// [`Group::id`](crate::Group::id).
     pub fn offer(
         &self,
         topic: &Topic,
         draw: Draw,
-        is_meant: impl Fn(u64) -> bool,
+        is_selected: impl Fn(u64) -> bool,
         mut take: impl FnMut(u64, T, &O, bool) -> bool,
     ) -> usize {
         let key = self.strategy.key(topic, draw);
         let mut taken = 0;
-        self.table.matches(topic, |place, ()| {
-            let group = &self.groups[place];
-            let take = |target, options: &O, again| take(group.id, target, options, again);
-            taken += usize::from(is_meant(group.id) && group.offer(self.strategy, key, take));
+        self.table.matches(topic, |index, ()| {
+            let group = &self.groups[index];
+            let take = |target, options: &O, second_pass| take(group.id, target, options, second_pass);
+            taken += usize::from(is_selected(group.id) && group.offer(self.strategy, key, take));
         });
         taken
     }
@@ -143,15 +148,15 @@ impl<T: Copy + Eq + Hash, O: Clone> Shared<T, O> {
 
 impl<T: Copy + Eq + Hash, O> Group<T, O> {
     fn join(&mut self, target: T, options: O) -> Option<O> {
-        self.settle();
+        self.normalize_turn();
         self.members.insert(target, options)
     }
 
     fn leave(&mut self, target: T) -> bool {
-        self.settle();
+        self.normalize_turn();
         let last = self.members.as_slice().len() - 1;
         let Some((at, _)) = self.members.remove(target) else { return false };
-        // The last one has moved to the place of the one that left, and takes its turn along.
+        // The last member was swapped into the vacated slot. If it was its turn, the turn moves with it.
         let turn = self.turn.get_mut();
         if *turn == last {
             *turn = if at == last { 0 } else { at };
@@ -159,12 +164,13 @@ impl<T: Copy + Eq + Hash, O> Group<T, O> {
         true
     }
 
-    /// Whose turn it is must not depend on how many turns there have been, once the number of members changes.
-    fn settle(&mut self) {
+    /// Reduces the turn counter to a member index, so that a change in the number of members does not shift
+    /// the turn.
+    fn normalize_turn(&mut self) {
         *self.turn.get_mut() %= self.members.as_slice().len().max(1);
     }
 
-    /// True if a member has it.
+    /// Returns whether a member accepted the message.
     fn offer(&self, strategy: Strategy, key: u64, mut take: impl FnMut(T, &O, bool) -> bool) -> bool {
         let members = self.members.as_slice();
         let first = match strategy {
@@ -173,19 +179,21 @@ impl<T: Copy + Eq + Hash, O> Group<T, O> {
             }
             Strategy::Sticky => self.turn.load(Ordering::Relaxed) % members.len(),
             Strategy::Random => scale(key, members.len()),
-            Strategy::HashClientId | Strategy::HashTopic => jump(key, members.len()),
+            Strategy::HashClientId | Strategy::HashTopic => jump_hash(key, members.len()),
         };
         let (before, from) = members.split_at(first);
-        let mut ask =
-            |again| from.iter().chain(before).position(|(target, options)| take(*target, options, again));
-        let passed = ask(false).or_else(|| ask(true));
-        match (strategy, passed) {
+        let mut try_members = |second_pass| {
+            from.iter().chain(before).position(|(target, options)| take(*target, options, second_pass))
+        };
+        let skipped = try_members(false).or_else(|| try_members(true));
+        match (strategy, skipped) {
             (_, None) => return false,
-            // The turns of those that were passed over are used up, or the next one would have them all.
-            (Strategy::RoundRobin | Strategy::LocalFirst, Some(passed @ 1..)) => {
-                self.turn.fetch_add(passed, Ordering::Relaxed);
+            // Skipped members lose their turns. Otherwise the member after them would receive their whole
+            // share.
+            (Strategy::RoundRobin | Strategy::LocalFirst, Some(skipped @ 1..)) => {
+                self.turn.fetch_add(skipped, Ordering::Relaxed);
             }
-            (Strategy::Sticky, Some(passed @ 1..)) => self.turn.store(first + passed, Ordering::Relaxed),
+            (Strategy::Sticky, Some(skipped @ 1..)) => self.turn.store(first + skipped, Ordering::Relaxed),
             _ => {}
         }
         true

@@ -2,29 +2,29 @@ use std::hash::Hash;
 
 use revoq_mqtt::{Topic, TopicFilter};
 
-use crate::exact::Exact;
+use crate::exact::ExactTable;
 use crate::hash::HashKeys;
 use crate::trie::Trie;
 
-/// Which target subscribed to what, with options `O`.
+/// A subscription table that maps topic filters to targets `T` with options `O`.
 ///
-/// A target subscribes to a filter at most once; a second time replaces its options ([MQTT-3.8.4-3]). Filters are
-/// taken as they are: for a shared subscription the caller passes the filter behind the share name
-/// ([`TopicFilter::inner`]) and keeps the group itself.
+/// A target has at most one subscription per filter; subscribing again replaces its options ([MQTT-3.8.4-3]).
+/// Filters are matched as given. For a shared subscription, the caller passes [`TopicFilter::inner`] and
+/// tracks the group itself.
 #[derive(Clone)]
 pub struct Table<T, O> {
-    exact: Exact<T, O>,
+    exact: ExactTable<T, O>,
     wildcard: Trie<T, O>,
     subscriptions: usize,
 }
 
 impl<T: Copy + Eq + Hash, O: Clone> Table<T, O> {
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new(keys: HashKeys) -> Table<T, O> {
-        Table { exact: Exact::new(keys), wildcard: Trie::new(keys), subscriptions: 0 }
+        Table { exact: ExactTable::new(keys), wildcard: Trie::new(keys), subscriptions: 0 }
     }
 
-    /// Subscribes `target`; the options that it had on this filter, if any.
+    /// Subscribes `target` to `filter`, and returns its previous options if it was already subscribed.
     pub fn subscribe(&mut self, filter: &TopicFilter, target: T, options: O) -> Option<O> {
         let replaced = if filter.has_wildcard() {
             self.wildcard.insert(filter, target, options)
@@ -35,7 +35,7 @@ impl<T: Copy + Eq + Hash, O: Clone> Table<T, O> {
         replaced
     }
 
-    /// Whether `target` was subscribed to this very filter.
+    /// Unsubscribes `target` from exactly this filter, and returns whether it was subscribed.
     pub fn unsubscribe(&mut self, filter: &TopicFilter, target: T) -> bool {
         let removed = if filter.has_wildcard() {
             self.wildcard.remove(filter, target)
@@ -46,33 +46,33 @@ impl<T: Copy + Eq + Hash, O: Clone> Table<T, O> {
         removed.is_some()
     }
 
-    /// Ends these subscriptions of a target that is gone.
+    /// Unsubscribes `target` from all of `filters`.
     pub fn remove<'a>(&mut self, target: T, filters: impl IntoIterator<Item = &'a TopicFilter>) {
         for filter in filters {
             self.unsubscribe(filter, target);
         }
     }
 
-    /// Calls `each` for every subscription that matches `topic` (MQTT 4.7): once for each filter, so a target with
-    /// overlapping subscriptions is named several times (3.3.4).
+    /// Calls `each` for every subscription that matches `topic` (MQTT 4.7). A target with overlapping
+    /// subscriptions is reported once per matching filter (3.3.4).
     ///
-    /// Filters that start with a wildcard don't match topics that start with `$` ([MQTT-4.7.2-1]).
+    /// Filters that start with a wildcard do not match topics that start with `$` ([MQTT-4.7.2-1]).
     pub fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) {
         self.exact.matches(topic.as_bytes(), &mut each);
         self.wildcard.matches(topic, each);
     }
 
-    /// Subscriptions: pairs of a filter and a target.
+    /// Returns the number of subscriptions, that is, of (filter, target) pairs.
     pub fn len(&self) -> usize {
         self.subscriptions
     }
 
-    /// Whether there is no subscription.
+    /// Returns whether there are no subscriptions.
     pub fn is_empty(&self) -> bool {
         self.subscriptions == 0
     }
 
-    /// Distinct filters.
+    /// Returns the number of distinct filters.
     pub fn filters(&self) -> usize {
         self.exact.len() + self.wildcard.len()
     }

@@ -1,39 +1,41 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// Up to so many targets are searched one by one: faster, and much smaller, than an index.
+/// Up to this many targets, a linear search is faster and much smaller than an index.
 const LINEAR_MAX: usize = 16;
 
-/// The targets of one filter with their options. Delivery order is not promised.
+/// The targets of one filter, with their options. Their order is unspecified.
 #[derive(Clone)]
 pub(crate) enum Targets<T, O> {
-    /// Most filters have one target, which stands where the filter is found: no memory of its own to allocate and to visit.
-    Few(Option<(T, O)>),
-    /// At least two.
+    /// Zero or one target. Most filters have one, and storing it inline saves an allocation and a pointer
+    /// dereference.
+    Inline(Option<(T, O)>),
+    /// Two or more targets.
     Many(Box<Many<T, O>>),
 }
 
 #[derive(Clone)]
 pub(crate) struct Many<T, O> {
     entries: Vec<(T, O)>,
-    /// Where each target stands in `entries`. Kept from more than [`LINEAR_MAX`] entries until few are left.
+    /// The position of each target in `entries`. Built when there are more than [`LINEAR_MAX`] entries, and
+    /// dropped by [`Many::shrink`].
     index: Option<HashMap<T, usize>>,
 }
 
 impl<T, O> Default for Targets<T, O> {
     fn default() -> Targets<T, O> {
-        Targets::Few(None)
+        Targets::Inline(None)
     }
 }
 
 impl<T: Copy + Eq + Hash, O> Targets<T, O> {
     pub(crate) fn is_empty(&self) -> bool {
-        matches!(self, Targets::Few(None))
+        matches!(self, Targets::Inline(None))
     }
 
     pub(crate) fn as_slice(&self) -> &[(T, O)] {
         match self {
-            Targets::Few(few) => few.as_slice(),
+            Targets::Inline(inline) => inline.as_slice(),
             Targets::Many(many) => &many.entries,
         }
     }
@@ -42,14 +44,16 @@ impl<T: Copy + Eq + Hash, O> Targets<T, O> {
         self.as_slice().iter()
     }
 
-    /// The options that `target` had.
+    /// Inserts or updates `target`, and returns its previous options.
     pub(crate) fn insert(&mut self, target: T, options: O) -> Option<O> {
         match self {
-            Targets::Few(Some((only, had))) if *only == target => Some(std::mem::replace(had, options)),
-            Targets::Few(few) => {
+            Targets::Inline(Some((only, previous))) if *only == target => {
+                Some(std::mem::replace(previous, options))
+            }
+            Targets::Inline(inline) => {
                 let new = Some((target, options));
-                *self = match few.take() {
-                    None => Targets::Few(new),
+                *self = match inline.take() {
+                    None => Targets::Inline(new),
                     first => {
                         let entries = first.into_iter().chain(new).collect();
                         Targets::Many(Box::new(Many { entries, index: None }))
@@ -61,14 +65,16 @@ impl<T: Copy + Eq + Hash, O> Targets<T, O> {
         }
     }
 
-    /// The place that it had, which the last one has now, and its options.
+    /// Removes `target`, and returns its position and options. The last target moves to that position.
     pub(crate) fn remove(&mut self, target: T) -> Option<(usize, O)> {
         match self {
-            Targets::Few(few) => few.take_if(|(only, _)| *only == target).map(|(_, options)| (0, options)),
+            Targets::Inline(inline) => {
+                inline.take_if(|(only, _)| *only == target).map(|(_, options)| (0, options))
+            }
             Targets::Many(many) => {
                 let removed = many.remove(target)?;
                 if many.entries.len() == 1 {
-                    *self = Targets::Few(many.entries.pop());
+                    *self = Targets::Inline(many.entries.pop());
                 }
                 Some(removed)
             }
@@ -86,8 +92,8 @@ impl<T: Copy + Eq + Hash, O> Many<T, O> {
         }
         self.entries.push((target, options));
         if self.index.is_none() && self.entries.len() > LINEAR_MAX {
-            let places = self.entries.iter().enumerate().map(|(at, (target, _))| (*target, at));
-            self.index = Some(places.collect());
+            let positions = self.entries.iter().enumerate().map(|(at, (target, _))| (*target, at));
+            self.index = Some(positions.collect());
         }
         None
     }
@@ -112,7 +118,8 @@ impl<T: Copy + Eq + Hash, O> Many<T, O> {
         }
     }
 
-    /// Well below the point of growth, so that one target coming and going costs nothing.
+    /// Releases memory. The thresholds are well below those for growing, so that repeatedly adding and
+    /// removing one target does not reallocate.
     fn shrink(&mut self) {
         let len = self.entries.len();
         if len <= LINEAR_MAX / 2 {

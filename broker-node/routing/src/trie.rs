@@ -2,19 +2,19 @@ use std::hash::Hash;
 
 use revoq_mqtt::{Level, Topic, TopicFilter};
 
-use crate::hash::{HashKeys, Names, give_back};
-use crate::level::{Name, next_level};
+use crate::hash::{HashKeys, SeededMap, shrink_if_sparse};
+use crate::level::{LevelName, next_level};
 use crate::targets::Targets;
 
-/// Filters with wildcards, by level.
+/// Subscriptions whose filters have wildcards, as a trie of topic levels.
 ///
-/// The nodes stand in one vector and name each other by their places in it. Places that are given up are used again,
-/// and the vector is rebuilt when few are in use.
+/// Nodes are stored in one vector and refer to each other by index. Freed slots are reused, and the vector is
+/// compacted when most slots are free.
 #[derive(Clone)]
 pub(crate) struct Trie<T, O> {
-    /// The first is the root, which is never given up.
+    /// The first node is the root, which is never freed.
     nodes: Vec<Node<T, O>>,
-    /// Places that no filter needs; their nodes are empty.
+    /// Indexes of unused slots. Their nodes are empty.
     free: Vec<u32>,
     filters: usize,
     keys: HashKeys,
@@ -22,7 +22,7 @@ pub(crate) struct Trie<T, O> {
 
 const ROOT: u32 = 0;
 
-/// Vectors of fewer nodes than this are not rebuilt.
+/// The trie is not compacted while it has fewer slots than this.
 const COMPACT_MIN: usize = 64;
 
 #[derive(Clone)]
@@ -30,22 +30,22 @@ struct Node<T, O> {
     named: Children,
     /// The child for `+`.
     single: Option<u32>,
-    /// Targets of the filter that ends here.
+    /// Targets of the filter that ends at this node.
     here: Targets<T, O>,
-    /// Targets of the filter that goes on with `#` only.
+    /// Targets of the filter that ends with `#` directly below this node.
     multi: Targets<T, O>,
 }
 
-/// The children by name. Most nodes of a chain have one.
+/// The children of a node for literal levels. Most nodes have only one.
 #[derive(Clone, Default)]
 enum Children {
     #[default]
     None,
-    One(Name, u32),
-    Many(Box<Names<Name, u32>>),
+    One(LevelName, u32),
+    Many(Box<SeededMap<LevelName, u32>>),
 }
 
-/// A step of a filter from a node to its child.
+/// An edge from a node to a child: a literal level or `+`.
 #[derive(Clone, Copy)]
 enum Step<'a> {
     Name(&'a [u8]),
@@ -75,7 +75,7 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
         for step in steps {
             at = match self.node(at).child(step) {
                 Some(child) => child,
-                None => self.grow(at, step),
+                None => self.add_child(at, step),
             };
         }
         let targets = self.nodes[at as usize].targets(multi);
@@ -96,7 +96,7 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
         self.filters -= usize::from(targets.is_empty());
         while self.node(at).is_empty() {
             let Some((parent, step)) = path.pop() else { break };
-            self.nodes[parent as usize].cut(step);
+            self.nodes[parent as usize].unlink(step);
             self.free.push(at);
             at = parent;
         }
@@ -104,34 +104,35 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
         Some(options)
     }
 
-    /// Walks all paths that the topic fits at once, literal names first; branches wait on a list.
+    /// Visits every path that matches the topic, literal levels first. Unvisited `+` branches go on an
+    /// explicit stack.
     pub(crate) fn matches(&self, topic: &Topic, mut each: impl FnMut(T, &O)) {
         let name = topic.as_bytes();
         let mut each =
             |targets: &Targets<T, O>| targets.iter().for_each(|(target, options)| each(*target, options));
         let hidden = topic.is_reserved();
-        let mut waiting: Vec<(u32, Option<usize>)> = Vec::new();
+        let mut stack: Vec<(u32, Option<usize>)> = Vec::new();
         let mut current = Some((ROOT, Some(0)));
         while let Some((at, level)) = current {
             let node = self.node(at);
-            let wild = !(hidden && at == ROOT);
-            if wild {
+            let wildcards_match = !(hidden && at == ROOT);
+            if wildcards_match {
                 each(&node.multi);
             }
             let Some(start) = level else {
                 each(&node.here);
-                current = waiting.pop();
+                current = stack.pop();
                 continue;
             };
             let (name, rest) = next_level(name, start);
             let named = node.child(Step::Name(name)).map(|child| (child, rest));
-            let single = node.single.filter(|_| wild).map(|child| (child, rest));
+            let single = node.single.filter(|_| wildcards_match).map(|child| (child, rest));
             current = match (named, single) {
                 (Some(named), Some(single)) => {
-                    waiting.push(single);
+                    stack.push(single);
                     Some(named)
                 }
-                (named, single) => named.or(single).or_else(|| waiting.pop()),
+                (named, single) => named.or(single).or_else(|| stack.pop()),
             };
         }
     }
@@ -140,16 +141,17 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
         &self.nodes[at as usize]
     }
 
-    fn grow(&mut self, parent: u32, step: Step<'_>) -> u32 {
+    fn add_child(&mut self, parent: u32, step: Step<'_>) -> u32 {
         let child = self.free.pop().unwrap_or_else(|| {
             self.nodes.push(Node::default());
-            u32::try_from(self.nodes.len() - 1).expect("fewer nodes than memory for 4 billion")
+            u32::try_from(self.nodes.len() - 1).expect("memory runs out before 2^32 nodes")
         });
         self.nodes[parent as usize].link(step, child, self.keys);
         child
     }
 
-    /// Rebuilds the vector when three quarters of it are free: a node is moved once for three that went.
+    /// Rebuilds the vector once three quarters of it are free, so at most one node is moved per three
+    /// removed.
     fn compact(&mut self) {
         let used = self.nodes.len() - self.free.len();
         if self.nodes.len() < COMPACT_MIN || used * 4 > self.nodes.len() {
@@ -157,14 +159,14 @@ impl<T: Copy + Eq + Hash, O> Trie<T, O> {
         }
         let mut free = vec![false; self.nodes.len()];
         self.free.iter().for_each(|&at| free[at as usize] = true);
-        let mut places = Vec::with_capacity(self.nodes.len());
+        let mut new_indexes = Vec::with_capacity(self.nodes.len());
         let mut next = 0;
         for &free in &free {
-            places.push(next);
+            new_indexes.push(next);
             next += u32::from(!free);
         }
         let nodes = std::mem::take(&mut self.nodes).into_iter().zip(free);
-        self.nodes = nodes.filter(|(_, free)| !free).map(|(node, _)| node.moved(&places)).collect();
+        self.nodes = nodes.filter(|(_, free)| !free).map(|(node, _)| node.reindex(&new_indexes)).collect();
         self.nodes.shrink_to(used * 2);
         self.free = Vec::new();
     }
@@ -199,7 +201,7 @@ impl<T: Copy + Eq + Hash, O> Node<T, O> {
         self.named = match std::mem::take(&mut self.named) {
             Children::None => Children::One(name.into(), child),
             Children::One(other, at) => {
-                let mut children = Names::with_hasher(keys.hasher());
+                let mut children = SeededMap::with_hasher(keys.hasher());
                 children.extend([(other, at), (name.into(), child)]);
                 Children::Many(Box::new(children))
             }
@@ -210,7 +212,7 @@ impl<T: Copy + Eq + Hash, O> Node<T, O> {
         };
     }
 
-    fn cut(&mut self, step: Step<'_>) {
+    fn unlink(&mut self, step: Step<'_>) {
         let Step::Name(name) = step else {
             self.single = None;
             return;
@@ -219,7 +221,7 @@ impl<T: Copy + Eq + Hash, O> Node<T, O> {
             Children::None | Children::One(..) => Children::None,
             Children::Many(mut children) => {
                 children.remove(name);
-                give_back(&mut children);
+                shrink_if_sparse(&mut children);
                 match children.len() {
                     1 => children
                         .into_iter()
@@ -231,9 +233,9 @@ impl<T: Copy + Eq + Hash, O> Node<T, O> {
         };
     }
 
-    /// With its children at their new places.
-    fn moved(mut self, places: &[u32]) -> Node<T, O> {
-        let move_to = |child: &mut u32| *child = places[*child as usize];
+    /// Updates the child indexes after compaction. `new_indexes` is indexed by old index.
+    fn reindex(mut self, new_indexes: &[u32]) -> Node<T, O> {
+        let move_to = |child: &mut u32| *child = new_indexes[*child as usize];
         self.single.iter_mut().for_each(move_to);
         match &mut self.named {
             Children::None => {}
@@ -244,7 +246,7 @@ impl<T: Copy + Eq + Hash, O> Node<T, O> {
     }
 }
 
-/// The way through the trie, and whether `#` follows.
+/// Returns the path of `filter` through the trie, and whether the filter ends with `#`.
 fn steps(filter: &TopicFilter) -> (impl Iterator<Item = Step<'_>>, bool) {
     let steps = filter.levels().filter_map(|level| match level {
         Level::Name(name) => Some(Step::Name(name)),
@@ -259,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_goes_with_the_filters() {
+    fn removing_filters_releases_memory() {
         let mut trie = Trie::new(HashKeys::from([1, 2, 3, 4]));
         let filters: Vec<TopicFilter> =
             (0..10_000).map(|n| format!("a/{}/{n}/+", n % 7).parse().expect("legal")).collect();
@@ -279,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_used_again() {
+    fn freed_slots_are_reused() {
         let mut trie = Trie::new(HashKeys::from([1, 2, 3, 4]));
         let filter: TopicFilter = "a/b/+".parse().expect("legal");
         for _ in 0..100 {

@@ -1,4 +1,4 @@
-//! What peers know of each other's interest, against the naive matcher.
+//! Interest exchange between peers, checked against the naive matcher.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use revoq_routing::{
 
 const NODES: u8 = 4;
 const TENANTS: u64 = 2;
-/// More than any test announces that is not about this limit.
-const PLENTY: usize = 1 << 20;
+/// A limit that no test reaches.
+const UNLIMITED: usize = 1 << 20;
 
-/// As good as random: nobody attacks.
+/// Fixed seeds are fine in tests.
 fn keys() -> HashKeys {
     HashKeys::from([1, 2, 3, 4])
 }
@@ -23,13 +23,13 @@ fn filter(text: &str) -> TopicFilter {
     text.parse().expect("a filter")
 }
 
-fn named(peers: &PeerInterest, tenant: u64, topic: &str, qos: QoS) -> Vec<u8> {
-    let mut named = Vec::new();
-    peers.each_node(tenant, &topic.parse().expect("a topic"), qos, |node| named.push(node));
-    named
+fn recipients(peers: &PeerInterest, tenant: u64, topic: &str, qos: QoS) -> Vec<u8> {
+    let mut recipients = Vec::new();
+    peers.each_node(tenant, &topic.parse().expect("a topic"), qos, |node| recipients.push(node));
+    recipients
 }
 
-/// A node's own interest, and what a peer has heard of it.
+/// A node's own interest, and a peer's copy of it.
 struct Pair {
     own: OwnInterest,
     peers: PeerInterest,
@@ -40,7 +40,7 @@ impl Pair {
         Pair { own: OwnInterest::new(keys()), peers: PeerInterest::new(keys(), announced_max) }
     }
 
-    /// Whether the peer keeps it, if there is anything to tell.
+    /// Returns whether the peer stored the filter, or `None` if there was no notice.
     fn add(&mut self, tenant: u64, text: &str) -> Option<bool> {
         let notice = self.own.add(tenant, &filter(text), Wants::EVERYTHING)?;
         Some(self.peers.apply(7, &notice))
@@ -51,31 +51,31 @@ impl Pair {
         Some(self.peers.apply(7, &notice))
     }
 
-    fn is_named(&self, tenant: u64, topic: &str) -> bool {
+    fn is_forwarded(&self, tenant: u64, topic: &str) -> bool {
         assert_eq!(self.own.sum(), self.peers.sum(7));
-        named(&self.peers, tenant, topic, QoS::AtMostOnce) == [7]
+        recipients(&self.peers, tenant, topic, QoS::AtMostOnce) == [7]
     }
 }
 
 #[test]
-fn only_the_first_and_the_last_subscription_are_told() {
-    let mut pair = Pair::new(PLENTY);
+fn only_the_first_subscribe_and_last_unsubscribe_are_announced() {
+    let mut pair = Pair::new(UNLIMITED);
     assert_eq!((pair.add(1, "a/+"), pair.add(1, "a/+")), (Some(true), None));
-    assert!(pair.is_named(1, "a/b") && !pair.is_named(1, "a") && !pair.is_named(2, "a/b"));
-    assert_eq!((pair.remove(1, "a/+"), pair.is_named(1, "a/b")), (None, true));
-    assert_eq!((pair.remove(1, "a/+"), pair.is_named(1, "a/b")), (Some(true), false));
+    assert!(pair.is_forwarded(1, "a/b") && !pair.is_forwarded(1, "a") && !pair.is_forwarded(2, "a/b"));
+    assert_eq!((pair.remove(1, "a/+"), pair.is_forwarded(1, "a/b")), (None, true));
+    assert_eq!((pair.remove(1, "a/+"), pair.is_forwarded(1, "a/b")), (Some(true), false));
     assert_eq!((pair.remove(1, "a/+"), pair.own.sum()), (None, 0));
 }
 
 #[test]
-fn a_node_gets_the_qos_that_it_wants() {
-    let mut pair = Pair::new(PLENTY);
+fn a_node_receives_only_the_qos_classes_it_announced() {
+    let mut pair = Pair::new(UNLIMITED);
     let (high, low) = (Wants { qos_0: false, qos_1_2: true }, Wants { qos_0: true, qos_1_2: false });
     for (wants, expected) in [(high, [false, true, true]), (low, [true, true, true])] {
         let notice = pair.own.add(1, &filter("a"), wants).expect("it is new");
         pair.peers.apply(7, &notice);
         let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-        assert_eq!(qos.map(|qos| named(&pair.peers, 1, "a", qos) == [7]), expected);
+        assert_eq!(qos.map(|qos| recipients(&pair.peers, 1, "a", qos) == [7]), expected);
     }
     let notice = pair.own.remove(1, &filter("a"), high).expect("nobody else wants it");
     let Notice::Filter { was, wants, .. } = notice else { panic!("{notice:?}") };
@@ -83,68 +83,68 @@ fn a_node_gets_the_qos_that_it_wants() {
 }
 
 #[test]
-fn deep_filters_are_told_by_their_first_levels() {
-    let mut pair = Pair::new(PLENTY);
+fn deep_filters_are_announced_by_their_first_levels() {
+    let mut pair = Pair::new(UNLIMITED);
     let deep = "a/".repeat(32_766);
     for text in [format!("{deep}+"), format!("+/{deep}a"), format!("$x/{}#", "a/".repeat(40))] {
         assert_eq!(pair.add(1, &text), Some(true));
-        assert!(pair.is_named(1, &text.replace(['+', '#'], "b")));
-        assert!(!pair.is_named(1, "a/a"));
+        assert!(pair.is_forwarded(1, &text.replace(['+', '#'], "b")));
+        assert!(!pair.is_forwarded(1, "a/a"));
         assert_eq!(pair.remove(1, &text), Some(true));
     }
 }
 
-/// A filter of a shape of its own.
-fn of_shape(number: usize) -> String {
+/// Returns a filter with a different shape for each `number`.
+fn filter_with_shape(number: usize) -> String {
     let levels = (0..10).map(|bit| if number >> bit & 1 == 1 { "+" } else { "a" });
     format!("$x/{}", levels.collect::<Vec<_>>().join("/"))
 }
 
 #[test]
-fn shapes_beyond_the_limit_count_as_everything_of_their_tenant() {
-    let mut pair = Pair::new(PLENTY);
+fn shapes_over_the_limit_match_the_whole_tenant() {
+    let mut pair = Pair::new(UNLIMITED);
     pair.add(2, "b");
     for number in 0..SHAPES_MAX {
-        assert_eq!(pair.add(1, &of_shape(number)), Some(true));
+        assert_eq!(pair.add(1, &filter_with_shape(number)), Some(true));
     }
-    assert!(!pair.is_named(1, "b"));
-    assert_eq!(pair.add(1, &of_shape(SHAPES_MAX)), Some(false));
-    assert!(pair.is_named(1, "b") && pair.is_named(1, "$x") && !pair.is_named(2, "c"));
-    // Room for the shape does not help the filter that is counted already.
-    assert_eq!(pair.remove(1, &of_shape(0)), Some(true));
-    assert_eq!(pair.remove(1, &of_shape(SHAPES_MAX)), Some(false));
-    assert!(!pair.is_named(1, "b") && pair.is_named(1, "$x/c/a/a/a/a/a/a/a/a/a"));
-    assert_eq!(pair.add(1, &of_shape(SHAPES_MAX)), Some(true));
+    assert!(!pair.is_forwarded(1, "b"));
+    assert_eq!(pair.add(1, &filter_with_shape(SHAPES_MAX)), Some(false));
+    assert!(pair.is_forwarded(1, "b") && pair.is_forwarded(1, "$x") && !pair.is_forwarded(2, "c"));
+    // Freeing a shape does not affect a filter that has already overflowed.
+    assert_eq!(pair.remove(1, &filter_with_shape(0)), Some(true));
+    assert_eq!(pair.remove(1, &filter_with_shape(SHAPES_MAX)), Some(false));
+    assert!(!pair.is_forwarded(1, "b") && pair.is_forwarded(1, "$x/c/a/a/a/a/a/a/a/a/a"));
+    assert_eq!(pair.add(1, &filter_with_shape(SHAPES_MAX)), Some(true));
 }
 
 #[test]
-fn filters_beyond_the_limit_count_as_everything_of_their_tenant() {
+fn filters_over_the_limit_match_the_whole_tenant() {
     let mut pair = Pair::new(2);
     assert_eq!(["a", "b", "c", "d"].map(|text| pair.add(1, text)), [true, true, false, false].map(Some));
-    assert!(pair.is_named(1, "x") && !pair.is_named(2, "x"));
-    assert_eq!((pair.remove(1, "c"), pair.is_named(1, "x")), (Some(false), true));
-    assert_eq!((pair.remove(1, "d"), pair.is_named(1, "x")), (Some(false), false));
-    assert!(pair.is_named(1, "a") && pair.is_named(1, "b"));
+    assert!(pair.is_forwarded(1, "x") && !pair.is_forwarded(2, "x"));
+    assert_eq!((pair.remove(1, "c"), pair.is_forwarded(1, "x")), (Some(false), true));
+    assert_eq!((pair.remove(1, "d"), pair.is_forwarded(1, "x")), (Some(false), false));
+    assert!(pair.is_forwarded(1, "a") && pair.is_forwarded(1, "b"));
 }
 
 #[test]
-fn with_too_many_tenants_a_node_wants_everything_until_it_begins_anew() {
-    let mut pair = Pair::new(PLENTY);
+fn a_node_over_the_tenant_limit_receives_everything_until_it_resyncs() {
+    let mut pair = Pair::new(UNLIMITED);
     for tenant in 0..TENANTS_MAX as u64 {
         assert_eq!(pair.add(tenant, "a"), Some(true));
     }
-    assert!(!pair.is_named(0, "x"));
+    assert!(!pair.is_forwarded(0, "x"));
     assert_eq!((pair.add(u64::MAX, "a"), pair.add(u64::MAX, "$share/g/a")), (Some(false), Some(true)));
     assert_eq!(pair.remove(u64::MAX, "a"), Some(false));
-    assert!(pair.is_named(0, "x") && pair.is_named(u64::MAX, "x"));
+    assert!(pair.is_forwarded(0, "x") && pair.is_forwarded(u64::MAX, "x"));
     pair.peers.begin(7);
-    assert!(named(&pair.peers, 0, "x", QoS::AtMostOnce) == [7]);
+    assert!(recipients(&pair.peers, 0, "x", QoS::AtMostOnce) == [7]);
     pair.own.all().for_each(|notice| assert!(pair.peers.apply(7, &notice)));
     pair.peers.complete(7);
-    assert!(!pair.is_named(0, "x") && pair.is_named(0, "a"));
+    assert!(!pair.is_forwarded(0, "x") && pair.is_forwarded(0, "a"));
 }
 
-/// Few enough values that notices meet, and some of any.
+/// Mostly uses small values so that notices collide, and sometimes arbitrary ones.
 fn notice() -> impl Strategy<Value = Notice> {
     let wants = || any::<[bool; 2]>().prop_map(|[qos_0, qos_1_2]| Wants { qos_0, qos_1_2 });
     let members = || prop_oneof![0..3_u32, any::<u32>()];
@@ -161,12 +161,12 @@ fn notice() -> impl Strategy<Value = Notice> {
 #[derive(Clone, Debug)]
 enum Action {
     Subscribe(u8, u64, TopicFilter, Wants),
-    /// One of the subscriptions, whichever this number leads to.
+    /// Removes the subscription at this index, modulo the number of subscriptions.
     Unsubscribe(usize),
-    /// The node is gone with all its clients, and another one has its number.
+    /// The node and its clients disappear, and a new node reuses its index.
     Replace(u8),
-    /// The node announces everything again, because its peer lost track.
-    Repeat(u8),
+    /// The node announces its whole interest again.
+    Resync(u8),
     Publish(u64, Topic, QoS),
 }
 
@@ -187,12 +187,12 @@ fn action() -> impl Strategy<Value = Action> {
         }),
         8 => any::<usize>().prop_map(Action::Unsubscribe),
         1 => (0..NODES).prop_map(Action::Replace),
-        1 => (0..NODES).prop_map(Action::Repeat),
+        1 => (0..NODES).prop_map(Action::Resync),
         10 => (0..TENANTS, topic, qos).prop_map(|(tenant, topic, qos)| Action::Publish(tenant, topic, qos)),
     ]
 }
 
-/// Some nodes, and what one more node knows of them.
+/// Several nodes, and another node's copy of their interest.
 struct Mesh {
     owners: Vec<OwnInterest>,
     peers: PeerInterest,
@@ -205,7 +205,7 @@ impl Mesh {
         Mesh { owners, peers: PeerInterest::new(keys(), announced_max), subscriptions: Vec::new() }
     }
 
-    fn act(&mut self, action: Action) {
+    fn apply(&mut self, action: Action) {
         match action {
             Action::Subscribe(node, tenant, filter, wants) => {
                 let notice = self.owners[usize::from(node)].add(tenant, &filter, wants);
@@ -223,7 +223,7 @@ impl Mesh {
                 self.peers.forget(node);
                 self.subscriptions.retain(|(of, ..)| *of != node);
             }
-            Action::Repeat(node) => {
+            Action::Resync(node) => {
                 self.peers.begin(node);
                 let all = self.owners[usize::from(node)].all();
                 all.for_each(|notice| _ = self.peers.apply(node, &notice));
@@ -233,8 +233,8 @@ impl Mesh {
         }
     }
 
-    /// Who must get a message.
-    fn wanting(&self, tenant: u64, topic: &Topic, qos: QoS) -> BTreeSet<u8> {
+    /// Returns the nodes that must receive the message.
+    fn expected(&self, tenant: u64, topic: &Topic, qos: QoS) -> BTreeSet<u8> {
         let wants = |wants: &Wants| if qos == QoS::AtMostOnce { wants.qos_0 } else { wants.qos_1_2 };
         let hits = self
             .subscriptions
@@ -253,42 +253,43 @@ impl Mesh {
 
 proptest! {
     #[test]
-    fn a_message_goes_to_whom_the_naive_matcher_names(
+    fn recipients_agree_with_the_naive_matcher(
         actions in vec(action(), 0..300),
-        announced_max in prop_oneof![Just(PLENTY), 0_usize..20],
+        announced_max in prop_oneof![Just(UNLIMITED), 0_usize..20],
     ) {
         let mut mesh = Mesh::new(announced_max);
         for action in actions {
             if let Action::Publish(tenant, topic, qos) = &action {
-                let named = named(&mesh.peers, *tenant, topic.as_str(), *qos);
-                prop_assert!(named.is_sorted_by(|one, other| one < other), "each once: {:?}", named);
-                let (named, wanting) = (BTreeSet::from_iter(named), mesh.wanting(*tenant, topic, *qos));
-                prop_assert!(named.is_superset(&wanting), "{}: {:?}, not {:?}", topic, named, wanting);
-                prop_assert!(announced_max < PLENTY || named == wanting, "{}: {:?} is too much", topic, named);
+                let recipients = recipients(&mesh.peers, *tenant, topic.as_str(), *qos);
+                prop_assert!(recipients.is_sorted_by(|one, other| one < other), "duplicates in {:?}", recipients);
+                let (recipients, expected) = (BTreeSet::from_iter(recipients), mesh.expected(*tenant, topic, *qos));
+                prop_assert!(recipients.is_superset(&expected), "{}: {:?}, not {:?}", topic, recipients, expected);
+                prop_assert!(announced_max < UNLIMITED || recipients == expected, "{}: {:?} includes extra nodes", topic, recipients);
             }
-            mesh.act(action);
+            mesh.apply(action);
             mesh.check_sums()?;
         }
         while !mesh.subscriptions.is_empty() {
-            mesh.act(Action::Unsubscribe(0));
+            mesh.apply(Action::Unsubscribe(0));
         }
         for tenant in 0..TENANTS {
-            prop_assert_eq!(named(&mesh.peers, tenant, "a", QoS::AtMostOnce), []);
+            prop_assert_eq!(recipients(&mesh.peers, tenant, "a", QoS::AtMostOnce), []);
         }
         mesh.check_sums()?;
     }
 
-    /// Whatever some nodes send, in whatever order: others are not disturbed, and nothing is left of them when they are gone.
+    /// Arbitrary notices from some nodes do not affect other nodes, and leave no state once their senders are
+    /// removed.
     #[test]
-    fn nonsense_goes_with_its_node(notices in vec((0..NODES, notice()), 0..300)) {
+    fn arbitrary_notices_affect_only_their_sender(notices in vec((0..NODES, notice()), 0..300)) {
         let mut pair = Pair::new(10);
         pair.add(1, "a/+");
         for (node, notice) in notices {
             pair.peers.apply(node, &notice);
-            prop_assert!(named(&pair.peers, 1, "a/b", QoS::AtMostOnce).contains(&7));
+            prop_assert!(recipients(&pair.peers, 1, "a/b", QoS::AtMostOnce).contains(&7));
         }
         (0..NODES).for_each(|node| pair.peers.forget(node));
-        prop_assert!(pair.is_named(1, "a/b") && !pair.is_named(1, "a") && !pair.is_named(0, "a"));
+        prop_assert!(pair.is_forwarded(1, "a/b") && !pair.is_forwarded(1, "a") && !pair.is_forwarded(0, "a"));
         let topic = "a".parse().expect("a topic");
         (0..3).for_each(|tenant| pair.peers.each_group(tenant, &topic, |group| panic!("{}", group.id())));
     }

@@ -1,4 +1,4 @@
-//! Shared subscriptions over several broker nodes: which owner a message is offered to.
+//! Owner selection for shared subscriptions that span several broker nodes.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use revoq_routing::{
 const TENANT: u64 = 1;
 const GROUP: &str = "$share/g/a/#";
 
-/// As good as random: nobody attacks.
+/// Fixed seeds are fine in tests.
 fn keys() -> HashKeys {
     HashKeys::from([1, 2, 3, 4])
 }
@@ -19,14 +19,14 @@ fn filter(text: &str) -> TopicFilter {
     text.parse().expect("a filter")
 }
 
-/// Several nodes, and what each of them knows of all.
+/// Several nodes, and the combined interest that each of them sees.
 struct Mesh {
     owners: BTreeMap<u8, OwnInterest>,
     peers: PeerInterest,
 }
 
 impl Mesh {
-    /// The number of members of [`GROUP`] on each node.
+    /// `members` gives the number of members of [`GROUP`] on each node.
     fn new(members: &[(u8, u32)]) -> Mesh {
         let mut mesh = Mesh { owners: BTreeMap::new(), peers: PeerInterest::new(keys(), 1_000) };
         for (node, count) in members {
@@ -47,7 +47,7 @@ impl Mesh {
         assert!(self.peers.apply(node, &notice));
     }
 
-    /// For each group that matches, its owners as message `number` is offered to them by node 1.
+    /// Returns, for each matching group, the order in which node 1 offers message `number` to the owners.
     fn orders(&self, strategy: Strategy, topic: &str, number: u32) -> Vec<Vec<u8>> {
         let topic: Topic = topic.parse().expect("a topic");
         let key = stable_hash(&number.to_be_bytes());
@@ -58,7 +58,7 @@ impl Mesh {
         orders
     }
 
-    /// The first owner for each of 6,000 messages of different publishers to different topics.
+    /// Returns the first owner for each of 6,000 messages with distinct publishers and topics.
     fn chosen(&self, strategy: Strategy) -> Vec<u8> {
         (0..6_000).map(|number| self.orders(strategy, &format!("a/{number}"), number)[0][0]).collect()
     }
@@ -69,7 +69,7 @@ fn count(chosen: &[u8], node: u8) -> usize {
 }
 
 #[test]
-fn each_owner_is_asked_once() {
+fn each_owner_is_tried_once() {
     let mesh = Mesh::new(&[(3, 2), (1, 1), (200, 3)]);
     for (strategy, number) in Strategy::ALL.into_iter().flat_map(|strategy| [(strategy, 0), (strategy, 1)]) {
         let mut orders = mesh.orders(strategy, "a/b", number);
@@ -82,8 +82,8 @@ fn each_owner_is_asked_once() {
 #[test]
 fn owners_are_chosen_by_their_share_of_the_members() {
     let mesh = Mesh::new(&[(1, 1), (2, 2), (3, 3)]);
-    // Six standard deviations where chance decides; turns are even.
-    for (strategy, far) in [
+    // The tolerance is six standard deviations, except for round robin, which is deterministic.
+    for (strategy, tolerance) in [
         (Strategy::RoundRobin, 4),
         (Strategy::Random, 235),
         (Strategy::HashClientId, 235),
@@ -91,13 +91,17 @@ fn owners_are_chosen_by_their_share_of_the_members() {
     ] {
         let chosen = mesh.chosen(strategy);
         for (node, expected) in [(1, 1_000), (2, 2_000), (3, 3_000)] {
-            assert!(count(&chosen, node).abs_diff(expected) <= far, "{strategy:?}: {}", count(&chosen, node));
+            assert!(
+                count(&chosen, node).abs_diff(expected) <= tolerance,
+                "{strategy:?}: {}",
+                count(&chosen, node)
+            );
         }
     }
 }
 
 #[test]
-fn the_own_node_comes_first_where_it_has_members() {
+fn local_first_prefers_the_local_node() {
     let mut mesh = Mesh::new(&[(1, 1), (2, 100)]);
     assert_eq!(count(&mesh.chosen(Strategy::LocalFirst), 1), 6_000);
     mesh.leave(1, GROUP);
@@ -118,7 +122,7 @@ fn a_sticky_group_keeps_its_owner() {
 }
 
 #[test]
-fn few_keys_change_their_owner_when_members_come_and_go() {
+fn few_keys_change_owner_when_membership_changes() {
     for strategy in [Strategy::HashClientId, Strategy::HashTopic] {
         let mut mesh = Mesh::new(&[(1, 3), (2, 3), (3, 3)]);
         let before = mesh.chosen(strategy);
@@ -126,7 +130,10 @@ fn few_keys_change_their_owner_when_members_come_and_go() {
         assert!(mesh.join(2, GROUP));
         let after = mesh.chosen(strategy);
         let moved: Vec<_> = before.iter().zip(&after).filter(|(before, after)| before != after).collect();
-        assert!(moved.iter().all(|(_, after)| **after == 2), "only to the one that has more");
+        assert!(
+            moved.iter().all(|(_, after)| **after == 2),
+            "keys move only to the owner that gained a member"
+        );
         assert!((250..550).contains(&moved.len()), "{} of 6000, a fifteenth expected", moved.len());
         mesh.peers.forget(3);
         let last = mesh.chosen(strategy);
@@ -142,12 +149,12 @@ fn each_group_has_its_own_owners() {
     orders.sort_unstable();
     assert_eq!(orders, [[1], [2], [3], [4]]);
     mesh.peers.each_node(TENANT, &"a".parse().expect("a topic"), QoS::AtMostOnce, |node| {
-        panic!("{node} gets it for a group only");
+        panic!("node {node} has only shared subscriptions");
     });
 }
 
 #[test]
-fn a_node_that_begins_anew_stays_an_owner_until_it_is_complete() {
+fn a_node_remains_an_owner_during_a_resync() {
     let mut mesh = Mesh::new(&[(1, 1), (2, 2)]);
     assert!(mesh.join(2, "$share/gone/a"));
     let all: Vec<Notice> = mesh.owners[&2].all().collect();
@@ -161,7 +168,7 @@ fn a_node_that_begins_anew_stays_an_owner_until_it_is_complete() {
 }
 
 #[test]
-fn owners_of_groups_of_too_many_shapes_are_asked_for_everything() {
+fn groups_over_the_shape_limit_match_the_whole_tenant() {
     let mut mesh = Mesh::new(&[]);
     for number in 0..=SHAPES_MAX {
         let levels = (0..10).map(|bit| if number >> bit & 1 == 1 { "+" } else { "a" });
@@ -169,7 +176,7 @@ fn owners_of_groups_of_too_many_shapes_are_asked_for_everything() {
         assert!(mesh.join(1, &format!("$share/g/{text}")));
     }
     assert_eq!(mesh.orders(Strategy::Random, "$x", 0), [[1]]);
-    // There is room for the shape of the last one now, but a group stays one.
+    // The last group's shape would fit now, but the group must not be split across two keys.
     mesh.leave(1, "$share/g/a/a/a/a/a/a/a/a/a/a");
     assert!(mesh.join(2, "$share/g/a/a/a/a/a/a/a/a/+/a"));
     assert_eq!(mesh.orders(Strategy::LocalFirst, "$x", 0), [[1, 2]]);
@@ -179,7 +186,7 @@ fn owners_of_groups_of_too_many_shapes_are_asked_for_everything() {
 }
 
 #[test]
-fn groups_beyond_the_limit_are_left_out() {
+fn groups_over_the_limit_are_ignored() {
     let mut mesh = Mesh::new(&[(1, 1)]);
     mesh.peers = PeerInterest::new(keys(), 1);
     assert!(mesh.join(1, "$share/g/a") && !mesh.join(1, "$share/g/b") && mesh.join(2, "$share/g/b"));
@@ -190,7 +197,7 @@ fn groups_beyond_the_limit_are_left_out() {
 }
 
 #[test]
-fn members_that_take_qos_0_alone_are_asked_for_nothing_else() {
+fn qos_0_members_are_offered_only_qos_0() {
     let (topic, only_qos_0) =
         ("a/b".parse::<Topic>().expect("a topic"), Wants { qos_0: true, qos_1_2: false });
     let (mut owners, mut peers) = ([0, 1].map(|_| OwnInterest::new(keys())), PeerInterest::new(keys(), 100));
@@ -198,17 +205,17 @@ fn members_that_take_qos_0_alone_are_asked_for_nothing_else() {
         let notice = owners[usize::from(node)].add(TENANT, &filter(GROUP), wants).expect("one more member");
         peers.apply(node, &notice);
     }
-    let mut asked = Vec::new();
+    let mut offered = Vec::new();
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
         peers.each_group(TENANT, &topic, |group| {
             let draw = Draw { publisher: 0, random: 0 };
             let mut owners: Vec<u8> =
                 group.order(Strategy::Random, 2, (&topic, qos), draw, u64::from).collect();
             owners.sort_unstable();
-            asked.push(owners);
+            offered.push(owners);
         });
     }
-    assert_eq!(asked, [vec![0, 1], vec![1], vec![1]]);
+    assert_eq!(offered, [vec![0, 1], vec![1], vec![1]]);
     for (own, node) in owners.iter().zip(0..) {
         assert_eq!(own.sum(), peers.sum(node));
     }

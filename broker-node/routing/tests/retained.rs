@@ -1,4 +1,4 @@
-//! Retained messages against the naive matcher.
+//! The retained message store, checked against the naive matcher.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ fn topic(text: &str) -> Topic {
     text.parse().expect("a topic")
 }
 
-/// Everything that matches, by pages of `page`.
+/// Collects all matches, reading `page` entries at a time.
 fn found(retained: &Retained<u32>, filter: &str, page: usize) -> Vec<(String, u32)> {
     let filter: TopicFilter = filter.parse().expect("a filter");
     let mut found = Vec::new();
@@ -37,7 +37,7 @@ fn names(retained: &Retained<u32>, filter: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_last_value_is_kept_and_can_be_taken_out() {
+fn insert_replaces_and_remove_deletes() {
     let mut retained = Retained::default();
     assert_eq!(retained.insert(&topic("a/b"), 1), Ok(None));
     assert_eq!(retained.insert(&topic("a/b"), 2), Ok(Some(1)));
@@ -51,7 +51,7 @@ fn the_last_value_is_kept_and_can_be_taken_out() {
 }
 
 #[test]
-fn wildcards_find_in_order_and_hide_reserved_topics() {
+fn wildcards_match_in_order_and_skip_reserved_topics() {
     let mut retained = Retained::default();
     for (value, name) in (0..).zip(["a", "a/b", "a/b/c", "a/c", "/", "b", "$SYS/a", "$SYS"]) {
         assert_eq!(retained.insert(&topic(name), value), Ok(None));
@@ -65,7 +65,7 @@ fn wildcards_find_in_order_and_hide_reserved_topics() {
 }
 
 #[test]
-fn a_topic_that_is_too_deep_is_not_kept() {
+fn a_topic_with_too_many_levels_is_rejected() {
     let mut retained = Retained::default();
     let deepest = topic(&vec!["a"; RETAINED_LEVELS_MAX].join("/"));
     let deeper = topic(&vec!["a"; RETAINED_LEVELS_MAX + 1].join("/"));
@@ -93,7 +93,7 @@ fn filter() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn it_finds_what_the_naive_matcher_finds(
+    fn agrees_with_the_naive_matcher(
         steps in vec((name(), any::<Option<u32>>()), 0..30),
         filter in filter(),
         page in 1usize..5,

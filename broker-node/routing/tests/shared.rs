@@ -1,9 +1,9 @@
-//! Shared subscriptions: groups, and the member of each to which a message goes.
+//! Group membership and member selection for shared subscriptions.
 
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_routing::{Draw, HashKeys, Shared, Strategy, stable_hash};
 
-/// As good as random: nobody attacks.
+/// Fixed seeds are fine in tests.
 fn keys() -> HashKeys {
     HashKeys::from([1, 2, 3, 4])
 }
@@ -16,7 +16,7 @@ fn draw(random: u64) -> Draw {
     Draw { publisher: stable_hash(b"device-1"), random }
 }
 
-/// Members 1 to `count` of one group on `a/#`.
+/// Creates one group on `a/#` with members 1 to `count`.
 fn group(strategy: Strategy, count: u32) -> Shared<u32, u8> {
     let mut shared = Shared::new(strategy, keys());
     for target in 1..=count {
@@ -25,54 +25,54 @@ fn group(strategy: Strategy, count: u32) -> Shared<u32, u8> {
     shared
 }
 
-/// Who of each group gets a message, when only those whom `refuses` names refuse it.
-fn taken_but(shared: &Shared<u32, u8>, topic: &str, refuses: &[u32]) -> Vec<u32> {
+/// Returns the member of each group that receives a message if the members in `declining` decline it.
+fn recipients_except(shared: &Shared<u32, u8>, topic: &str, declining: &[u32]) -> Vec<u32> {
     let topic: Topic = topic.parse().expect("a topic");
-    let mut taken = Vec::new();
+    let mut recipients = Vec::new();
     let groups = shared.offer(
         &topic,
         draw(u64::MAX / 2),
         |_| true,
         |_, target, _, _| {
-            let takes = !refuses.contains(&target);
-            taken.extend(takes.then_some(target));
+            let takes = !declining.contains(&target);
+            recipients.extend(takes.then_some(target));
             takes
         },
     );
-    assert_eq!(groups, taken.len());
-    taken.sort_unstable();
-    taken
+    assert_eq!(groups, recipients.len());
+    recipients.sort_unstable();
+    recipients
 }
 
-fn taken(shared: &Shared<u32, u8>, topic: &str) -> Vec<u32> {
-    taken_but(shared, topic, &[])
+fn recipients(shared: &Shared<u32, u8>, topic: &str) -> Vec<u32> {
+    recipients_except(shared, topic, &[])
 }
 
 #[test]
 fn members_take_turns() {
     for strategy in [Strategy::RoundRobin, Strategy::LocalFirst] {
         let shared = group(strategy, 3);
-        let turns: Vec<_> = (0..6).flat_map(|_| taken(&shared, "a/b")).collect();
+        let turns: Vec<_> = (0..6).flat_map(|_| recipients(&shared, "a/b")).collect();
         assert_eq!(turns, [1, 2, 3, 1, 2, 3]);
-        assert_eq!(taken(&shared, "b"), []);
+        assert_eq!(recipients(&shared, "b"), []);
     }
 }
 
 #[test]
-fn one_that_is_passed_over_does_not_give_its_turns_to_its_neighbour() {
+fn round_robin_spreads_a_skipped_members_share_evenly() {
     let shared = group(Strategy::RoundRobin, 3);
-    let turns: Vec<_> = (0..6).flat_map(|_| taken_but(&shared, "a/b", &[2])).collect();
+    let turns: Vec<_> = (0..6).flat_map(|_| recipients_except(&shared, "a/b", &[2])).collect();
     assert_eq!(turns, [1, 3, 1, 3, 1, 3]);
 }
 
 #[test]
-fn turns_go_on_when_members_come_and_go() {
+fn round_robin_continues_when_membership_changes() {
     let mut shared = group(Strategy::RoundRobin, 3);
-    assert_eq!((taken(&shared, "a"), taken(&shared, "a")), (vec![1], vec![2]));
+    assert_eq!((recipients(&shared, "a"), recipients(&shared, "a")), (vec![1], vec![2]));
     assert!(shared.unsubscribe(&filter("$share/g/a/#"), 1));
-    assert_eq!(taken(&shared, "a"), [3], "its turn, wherever it stands now");
+    assert_eq!(recipients(&shared, "a"), [3], "member 3 keeps its turn after moving");
     shared.subscribe(&filter("$share/g/a/#"), 4, 0);
-    let mut turns: Vec<_> = (0..3).flat_map(|_| taken(&shared, "a")).collect();
+    let mut turns: Vec<_> = (0..3).flat_map(|_| recipients(&shared, "a")).collect();
     turns.sort_unstable();
     assert_eq!(turns, [2, 3, 4]);
 }
@@ -80,25 +80,29 @@ fn turns_go_on_when_members_come_and_go() {
 #[test]
 fn a_sticky_group_keeps_its_member() {
     let mut shared = group(Strategy::Sticky, 3);
-    assert_eq!((taken(&shared, "a"), taken(&shared, "a/b")), (vec![1], vec![1]));
-    assert_eq!(taken_but(&shared, "a", &[1]), [2]);
-    assert_eq!((taken(&shared, "a"), taken(&shared, "a")), (vec![2], vec![2]), "also when 1 could again");
-    assert_eq!(taken_but(&shared, "a", &[2]), [3]);
+    assert_eq!((recipients(&shared, "a"), recipients(&shared, "a/b")), (vec![1], vec![1]));
+    assert_eq!(recipients_except(&shared, "a", &[1]), [2]);
+    assert_eq!(
+        (recipients(&shared, "a"), recipients(&shared, "a")),
+        (vec![2], vec![2]),
+        "even when member 1 is available again"
+    );
+    assert_eq!(recipients_except(&shared, "a", &[2]), [3]);
     assert!(shared.unsubscribe(&filter("$share/g/a/#"), 1));
-    assert_eq!(taken(&shared, "a"), [3], "another one left");
+    assert_eq!(recipients(&shared, "a"), [3], "a different member left");
     assert!(shared.unsubscribe(&filter("$share/g/a/#"), 3));
-    assert_eq!((taken(&shared, "a"), taken(&shared, "a")), (vec![2], vec![2]));
+    assert_eq!((recipients(&shared, "a"), recipients(&shared, "a")), (vec![2], vec![2]));
 }
 
 #[test]
-fn hashes_go_by_publisher_or_topic() {
+fn hash_strategies_select_by_publisher_or_topic() {
     let shared = group(Strategy::HashTopic, 5);
-    let by_topic: Vec<_> = (0..20).map(|n| taken(&shared, &format!("a/{n}"))).collect();
-    assert!((0..20).all(|n| taken(&shared, &format!("a/{n}")) == by_topic[n]));
+    let by_topic: Vec<_> = (0..20).map(|n| recipients(&shared, &format!("a/{n}"))).collect();
+    assert!((0..20).all(|n| recipients(&shared, &format!("a/{n}")) == by_topic[n]));
     assert!(by_topic.iter().any(|other| *other != by_topic[0]));
     let shared = group(Strategy::HashClientId, 5);
-    let by_publisher = taken(&shared, "a/0");
-    assert!((0..20).all(|n| taken(&shared, &format!("a/{n}")) == by_publisher));
+    let by_publisher = recipients(&shared, "a/0");
+    assert!((0..20).all(|n| recipients(&shared, &format!("a/{n}")) == by_publisher));
 }
 
 #[test]
@@ -109,31 +113,37 @@ fn each_group_gets_its_own_copy() {
     {
         assert_eq!(shared.subscribe(&filter(text), target, 0), None);
     }
-    assert_eq!((taken(&shared, "a"), taken(&shared, "a/b"), shared.len()), (vec![1, 2, 3, 4, 5], vec![3], 5));
-    assert_eq!(taken_but(&shared, "a", &[1, 4]), [2, 3, 5]);
-    assert_eq!(taken(&shared, "$SYS"), [], "as of filters that are not shared");
+    assert_eq!(
+        (recipients(&shared, "a"), recipients(&shared, "a/b"), shared.len()),
+        (vec![1, 2, 3, 4, 5], vec![3], 5)
+    );
+    assert_eq!(recipients_except(&shared, "a", &[1, 4]), [2, 3, 5]);
+    assert_eq!(recipients(&shared, "$SYS"), [], "wildcards skip `$` topics in shared subscriptions too");
 }
 
 #[test]
-fn each_member_is_asked_once_and_once_more_until_one_takes_it() {
+fn members_are_tried_in_two_passes_until_one_accepts() {
     for strategy in Strategy::ALL {
         let shared = group(strategy, 4);
-        let mut asked = Vec::new();
+        let mut offered = Vec::new();
         let topic: Topic = "a".parse().expect("a topic");
-        let refuse = |_, target, _: &u8, again| {
-            asked.push((again, target));
+        let decline = |_, target, _: &u8, second_pass| {
+            offered.push((second_pass, target));
             false
         };
-        assert_eq!(shared.offer(&topic, draw(u64::MAX), |_| true, refuse), 0);
-        assert!(asked.is_sorted_by_key(|(again, _)| *again), "{strategy:?}");
-        asked.sort_unstable();
-        assert_eq!(asked, [false, true].map(|again| [1, 2, 3, 4].map(|target| (again, target))).concat());
-        assert_eq!(taken_but(&shared, "a", &[1, 2, 4]), [3], "{strategy:?}");
+        assert_eq!(shared.offer(&topic, draw(u64::MAX), |_| true, decline), 0);
+        assert!(offered.is_sorted_by_key(|(second_pass, _)| *second_pass), "{strategy:?}");
+        offered.sort_unstable();
+        assert_eq!(
+            offered,
+            [false, true].map(|second_pass| [1, 2, 3, 4].map(|target| (second_pass, target))).concat()
+        );
+        assert_eq!(recipients_except(&shared, "a", &[1, 2, 4]), [3], "{strategy:?}");
     }
 }
 
 #[test]
-fn groups_end_with_their_last_member() {
+fn a_group_is_removed_with_its_last_member() {
     let mut shared = Shared::new(Strategy::RoundRobin, keys());
     let group = filter("$share/g/a");
     assert_eq!(shared.subscribe(&group, 1, 7), None);
@@ -141,11 +151,11 @@ fn groups_end_with_their_last_member() {
     shared.subscribe(&group, 2, 0);
     assert!(shared.unsubscribe(&group, 1) && !shared.unsubscribe(&group, 1));
     assert!(!shared.unsubscribe(&filter("$share/h/a"), 2));
-    assert_eq!((taken(&shared, "a"), taken(&shared, "a")), (vec![2], vec![2]));
+    assert_eq!((recipients(&shared, "a"), recipients(&shared, "a")), (vec![2], vec![2]));
     assert!(shared.unsubscribe(&group, 2) && shared.is_empty());
-    assert_eq!(taken(&shared, "a"), []);
+    assert_eq!(recipients(&shared, "a"), []);
     shared.subscribe(&filter("$share/h/b"), 3, 0);
-    assert_eq!((taken(&shared, "a"), taken(&shared, "b")), (vec![], vec![3]), "its place is used again");
+    assert_eq!((recipients(&shared, "a"), recipients(&shared, "b")), (vec![], vec![3]), "the slot is reused");
     assert_eq!(shared.subscribe(&filter("a"), 4, 0), None);
-    assert_eq!(taken(&shared, "a"), [], "no shared subscription");
+    assert_eq!(recipients(&shared, "a"), [], "no shared subscription");
 }

@@ -1,4 +1,4 @@
-//! Each strategy against groups that are kept in plain maps, and how evenly each spreads messages.
+//! Each strategy, checked against a simple model and for an even distribution of messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use proptest::strategy::Strategy as Generate;
 use revoq_mqtt::{Topic, TopicFilter, matches};
 use revoq_routing::{Draw, HashKeys, Shared, Strategy, stable_hash};
 
-/// As good as random: nobody attacks.
+/// Fixed seeds are fine in tests.
 fn keys() -> HashKeys {
     HashKeys::from([1, 2, 3, 4])
 }
@@ -22,8 +22,8 @@ const TARGETS: u32 = 12;
 enum Action {
     Subscribe(usize, u32),
     Unsubscribe(usize, u32),
-    /// Who can take nothing from now on.
-    Refuse(BTreeSet<u32>),
+    /// Sets the members that decline every message from now on.
+    Decline(BTreeSet<u32>),
     Publish {
         topic: usize,
         publisher: u8,
@@ -32,31 +32,31 @@ enum Action {
 }
 
 fn action() -> impl Generate<Value = Action> {
-    let refusing = prop::collection::btree_set(0..TARGETS, 0..5);
+    let declining = prop::collection::btree_set(0..TARGETS, 0..5);
     prop_oneof![
         3 => (0..FILTERS.len(), 0..TARGETS).prop_map(|(filter, target)| Action::Subscribe(filter, target)),
         2 => (0..FILTERS.len(), 0..TARGETS).prop_map(|(filter, target)| Action::Unsubscribe(filter, target)),
-        1 => refusing.prop_map(Action::Refuse),
+        1 => declining.prop_map(Action::Decline),
         12 => (0..TOPICS.len(), 0..4_u8, any::<u64>())
             .prop_map(|(topic, publisher, random)| Action::Publish { topic, publisher, random }),
     ]
 }
 
-/// A group, and what it did since its members or those who refuse changed.
+/// A model group, with its deliveries since the membership or the declining members last changed.
 #[derive(Default)]
 struct Group {
     members: BTreeSet<u32>,
     counts: BTreeMap<u32, usize>,
     by_publisher: BTreeMap<u8, u32>,
     by_topic: BTreeMap<usize, u32>,
-    /// The last one, whatever changed since, unless it left.
+    /// The most recent recipient. Reset only when that member leaves.
     last: Option<u32>,
 }
 
 #[derive(Default)]
 struct Naive {
     groups: BTreeMap<usize, Group>,
-    refusing: BTreeSet<u32>,
+    declining: BTreeSet<u32>,
 }
 
 impl Naive {
@@ -64,7 +64,7 @@ impl Naive {
         let group = self.groups.entry(filter).or_default();
         let changed = change(&mut group.members);
         if changed {
-            group.forget();
+            group.reset_history();
         }
         if group.members.is_empty() {
             self.groups.remove(&filter);
@@ -72,7 +72,7 @@ impl Naive {
         changed
     }
 
-    /// The groups that must have taken a message of this topic.
+    /// Returns the groups that match the topic.
     fn matching(&self, topic: usize) -> Vec<usize> {
         let is_match = |filter: &usize| {
             let filter: TopicFilter = FILTERS[*filter].parse().expect("a filter");
@@ -84,29 +84,29 @@ impl Naive {
 }
 
 impl Group {
-    fn forget(&mut self) {
+    fn reset_history(&mut self) {
         self.counts.clear();
         self.by_publisher.clear();
         self.by_topic.clear();
     }
 
-    /// What the strategy says about the member that took a message.
+    /// Checks that the strategy allows `target` to receive the message.
     fn check(
         &mut self,
         strategy: Strategy,
         (topic, publisher, target): (usize, u8, u32),
-        able: &BTreeSet<u32>,
+        available: &BTreeSet<u32>,
     ) -> Result<(), TestCaseError> {
-        prop_assert!(able.contains(&target), "{} takes nothing, or is no member", target);
+        prop_assert!(available.contains(&target), "{} declines messages or is not a member", target);
         *self.counts.entry(target).or_default() += 1;
         match strategy {
             Strategy::RoundRobin | Strategy::LocalFirst => {
-                let counts = able.iter().map(|member| self.counts.get(member).copied().unwrap_or(0));
+                let counts = available.iter().map(|member| self.counts.get(member).copied().unwrap_or(0));
                 let (least, most) = (counts.clone().min(), counts.max());
-                prop_assert!(most <= least.map(|least| least + 1), "{:?} of {:?}", self.counts, able);
+                prop_assert!(most <= least.map(|least| least + 1), "{:?} of {:?}", self.counts, available);
             }
             Strategy::Sticky => {
-                let expected = self.last.filter(|last| able.contains(last));
+                let expected = self.last.filter(|last| available.contains(last));
                 prop_assert_eq!(expected.unwrap_or(target), target);
             }
             Strategy::HashClientId => {
@@ -128,31 +128,31 @@ fn publish(
 ) -> Result<(), TestCaseError> {
     let name: Topic = TOPICS[topic].parse().expect("a topic");
     let draw = Draw { publisher: stable_hash(&[publisher]), random };
-    let (mut asked, mut taken) = (BTreeSet::new(), BTreeMap::new());
+    let (mut offered, mut taken) = (BTreeSet::new(), BTreeMap::new());
     let mut twice = false;
     let groups = shared.offer(
         &name,
         draw,
         |_| true,
-        |_, target, filter, again| {
-            twice |= !asked.insert((again, *filter, target)) || taken.contains_key(filter);
-            let takes = !naive.refusing.contains(&target);
+        |_, target, filter, second_pass| {
+            twice |= !offered.insert((second_pass, *filter, target)) || taken.contains_key(filter);
+            let takes = !naive.declining.contains(&target);
             if takes {
                 taken.insert(*filter, target);
             }
             takes
         },
     );
-    prop_assert!(!twice, "asked again, or after one had it");
+    prop_assert!(!twice, "offered twice in one pass, or after a member accepted");
     prop_assert_eq!(groups, taken.len());
     for filter in naive.matching(topic) {
         let group = naive.groups.get_mut(&filter).expect("it matched");
-        let able: BTreeSet<u32> = group.members.difference(&naive.refusing).copied().collect();
+        let available: BTreeSet<u32> = group.members.difference(&naive.declining).copied().collect();
         let Some(target) = taken.remove(&filter) else {
-            prop_assert!(able.is_empty(), "{} got nothing", FILTERS[filter]);
+            prop_assert!(available.is_empty(), "{} got nothing", FILTERS[filter]);
             continue;
         };
-        group.check(strategy, (topic, publisher, target), &able)?;
+        group.check(strategy, (topic, publisher, target), &available)?;
     }
     prop_assert!(taken.is_empty(), "groups that do not match: {:?}", taken);
     Ok(())
@@ -170,15 +170,15 @@ fn run(strategy: Strategy, actions: Vec<Action>) -> Result<(), TestCaseError> {
             }
             Action::Unsubscribe(filter, target) => {
                 let was_there = naive.change(filter, |members| members.remove(&target));
-                // One that comes back is as good as new.
+                // A member that rejoins counts as a new member.
                 if let Some(group) = naive.groups.get_mut(&filter) {
                     group.last.take_if(|last| *last == target);
                 }
                 prop_assert_eq!(shared.unsubscribe(&filters[filter], target), was_there);
             }
-            Action::Refuse(targets) => {
-                naive.refusing = targets;
-                naive.groups.values_mut().for_each(Group::forget);
+            Action::Decline(targets) => {
+                naive.declining = targets;
+                naive.groups.values_mut().for_each(Group::reset_history);
             }
             Action::Publish { topic, publisher, random } => {
                 publish(&shared, &mut naive, strategy, (topic, publisher, random))?;
@@ -192,7 +192,7 @@ fn run(strategy: Strategy, actions: Vec<Action>) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn each_strategy_agrees_with_the_maps(
+    fn each_strategy_agrees_with_the_model(
         strategy in prop::sample::select(Strategy::ALL.to_vec()),
         actions in vec(action(), 0..300),
     ) {
@@ -201,7 +201,7 @@ proptest! {
 }
 
 #[test]
-fn one_that_comes_back_is_not_stuck_to() -> Result<(), TestCaseError> {
+fn sticky_does_not_return_to_a_member_that_rejoins() -> Result<(), TestCaseError> {
     use Action::{Publish, Subscribe, Unsubscribe};
     let publish = || Publish { topic: 0, publisher: 0, random: 0 };
     let actions =
@@ -209,7 +209,7 @@ fn one_that_comes_back_is_not_stuck_to() -> Result<(), TestCaseError> {
     run(Strategy::Sticky, actions)
 }
 
-/// How often each of `members` is chosen for messages 0 to `count`.
+/// Returns how many of `count` messages each member receives.
 fn spread(strategy: Strategy, members: usize, count: u64) -> Vec<u64> {
     let mut shared = Shared::new(strategy, keys());
     for target in 0..members {
@@ -237,12 +237,12 @@ fn spread(strategy: Strategy, members: usize, count: u64) -> Vec<u64> {
 fn messages_are_spread_evenly() {
     for (members, count) in [(2_u32, 20_000), (7, 20_000), (50, 100_000)] {
         let mean = count as f64 / f64::from(members);
-        // Of a member's count, if each message went to any with the same likelihood.
+        // Standard deviation of a member's count under uniform random selection.
         let deviation = (mean * (1.0 - 1.0 / f64::from(members))).sqrt();
         for strategy in [Strategy::Random, Strategy::HashClientId, Strategy::HashTopic] {
             let counts = spread(strategy, members as usize, count);
-            let far = counts.iter().find(|count| (**count as f64 - mean).abs() > 5.0 * deviation);
-            assert_eq!(far, None, "{strategy:?}: {mean} ± {deviation}: {counts:?}");
+            let outlier = counts.iter().find(|count| (**count as f64 - mean).abs() > 5.0 * deviation);
+            assert_eq!(outlier, None, "{strategy:?}: {mean} ± {deviation}: {counts:?}");
         }
         for strategy in [Strategy::RoundRobin, Strategy::LocalFirst] {
             let counts = spread(strategy, members as usize, count);
@@ -252,7 +252,7 @@ fn messages_are_spread_evenly() {
     }
 }
 
-/// Whom each of 5,000 publishers is given.
+/// Returns the member selected for each of 5,000 publishers.
 fn assignment(shared: &Shared<u32, ()>) -> Vec<u32> {
     let topic: Topic = "t".parse().expect("a topic");
     let mut chosen = Vec::new();
@@ -272,7 +272,7 @@ fn assignment(shared: &Shared<u32, ()>) -> Vec<u32> {
 }
 
 #[test]
-fn few_publishers_change_their_member_when_one_comes_or_goes() {
+fn few_publishers_change_member_when_membership_changes() {
     let filter: TopicFilter = "$share/g/t".parse().expect("a filter");
     let mut shared = Shared::new(Strategy::HashClientId, keys());
     for target in 0..10 {
@@ -282,14 +282,14 @@ fn few_publishers_change_their_member_when_one_comes_or_goes() {
     shared.subscribe(&filter, 10, ());
     let after = assignment(&shared);
     let moved: Vec<_> = before.iter().zip(&after).filter(|(before, after)| before != after).collect();
-    assert!(moved.iter().all(|(_, after)| **after == 10), "only to the new one");
+    assert!(moved.iter().all(|(_, after)| **after == 10), "publishers move only to the new member");
     assert!((300..600).contains(&moved.len()), "{} of 5000, an eleventh expected", moved.len());
     assert!(shared.unsubscribe(&filter, 3));
     let last = assignment(&shared);
     let moved: Vec<_> = after.iter().zip(&last).filter(|(before, after)| before != after).collect();
     assert!(
         moved.iter().all(|(before, _)| **before == 3 || **before == 10),
-        "of the one that left, and of the last"
+        "only publishers of the removed member and of the last member move"
     );
     assert!((700..1_150).contains(&moved.len()), "{} of 5000, two elevenths expected", moved.len());
 }

@@ -1,4 +1,4 @@
-//! The table against the naive matcher.
+//! The subscription table, checked against the naive matcher.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use revoq_mqtt::{Topic, TopicFilter, matches};
 use revoq_routing::{HashKeys, Table};
 
-/// As good as random: nobody attacks.
+/// Fixed seeds are fine in tests.
 fn keys() -> HashKeys {
     HashKeys::from([1, 2, 3, 4])
 }
@@ -81,7 +81,7 @@ fn many_targets_on_one_filter() {
 }
 
 #[test]
-fn the_deepest_filter_needs_no_stack() {
+fn the_deepest_filter_does_not_overflow_the_stack() {
     let deep = "a/".repeat(32_766);
     let mut table = Table::new(keys());
     let wildcard = filter(&format!("{deep}+"));
@@ -121,7 +121,7 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// All subscriptions in one map, matched one by one.
+/// A reference model that matches every subscription in turn.
 #[derive(Default)]
 struct Naive(BTreeMap<(TopicFilter, u32), u8>);
 

@@ -6,47 +6,48 @@ use siphasher::sip::SipHasher13;
 
 use crate::strategy::{Draw, Strategy, scale};
 
-/// The groups that stand on one filter, by [`Group::id`].
+/// The groups that share one topic filter, keyed by [`Group::id`].
 pub(crate) type Groups = BTreeMap<u64, Group>;
 
-/// A shared subscription, and the broker nodes that have members of it: its owners.
+/// A shared subscription and its *owners*: the broker nodes that have members of it.
 ///
-/// The node that has a message for the group chooses an owner, and the owner chooses one of its members.
+/// The publisher's node selects an owner, and the owner selects one of its members.
 pub struct Group {
     id: u64,
-    /// By node, so that every publisher's node sees them in the same order.
+    /// Sorted by node, so that every publisher's node sees the same order.
     owners: Vec<Owner>,
-    /// Messages that were given out in turn.
+    /// Round-robin counter: the number of messages assigned so far.
     turn: AtomicU64,
 }
 
 struct Owner {
     node: u8,
-    /// Never none.
+    /// Never [`Members::NONE`].
     members: Members,
-    /// Known from before the node began anew, and not announced again yet.
+    /// Set when the node starts a resync, and cleared when it announces the group again.
     is_stale: bool,
 }
 
-/// Members of a shared subscription on one node, as its peers know them: beyond 65,535 there might as well be more.
+/// The number of members of a shared subscription on one node, as announced to peers. Counts saturate at
+/// 65,535.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Members {
-    /// Those that take messages of every QoS.
+    /// Members that accept every QoS.
     pub all: u16,
-    /// Those that take messages of QoS 0 alone. What they get above that waits in the replicated log.
+    /// Members that accept only QoS 0 from peers. Their QoS 1 and 2 messages are queued in the message log.
     pub qos_0: u16,
 }
 
 impl Members {
     pub(crate) const NONE: Members = Members { all: 0, qos_0: 0 };
 
-    fn taking(self, qos: QoS) -> u32 {
+    fn accepting(self, qos: QoS) -> u32 {
         let qos_0 = if qos == QoS::AtMostOnce { self.qos_0 } else { 0 };
         u32::from(self.all) + u32::from(qos_0)
     }
 }
 
-/// The same on every node, as [`Wants`](super::Wants) is.
+/// The wire format, which must be the same on every node, like that of [`Wants`](super::Wants).
 impl From<Members> for u32 {
     fn from(members: Members) -> u32 {
         u32::from(members.all) | u32::from(members.qos_0) << 16
@@ -60,32 +61,33 @@ impl From<u32> for Members {
     }
 }
 
-/// 2^64 divided by the golden ratio. Its multiples, taken modulo 2^64, spread evenly however many there are.
+/// 2^64 divided by the golden ratio. Any number of its consecutive multiples, modulo 2^64, are evenly spread.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl Group {
-    /// A group without owners.
     pub(crate) fn new(id: u64) -> Group {
         Group { id, owners: Vec::new(), turn: AtomicU64::new(0) }
     }
 
-    /// [`stable_hash`](crate::stable_hash) of the whole filter, share name and all.
+    /// Returns the [`stable_hash`](crate::stable_hash) of the full filter, including the share name.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// The owners with members for a message of this QoS, in the order in which one of this node, `own`, is to be offered to them,
-    /// until one takes it.
+    /// Returns the owners that have members for this QoS, in the order in which to offer them a message
+    /// published on the local node `own`.
     ///
-    /// The strategy chooses the first one, and the others follow in a ring. `number` gives the number of a node that is the same
-    /// everywhere, by its number here.
-    /// - In turn or at random, each owner is chosen as often as its share of the members says. Turns are this node's own: with
-    ///   several nodes that publish, they are even only on average.
-    /// - [`Strategy::LocalFirst`] chooses this node where it is an owner, and others in turn where it is none.
-    /// - [`Strategy::Sticky`] chooses the same owner on every node, as long as the owners stay.
-    /// - By client id or topic, every node chooses the same owner for the same key. When members come or go, only as many keys
-    ///   move as the shares of the owners change.
+    /// The strategy selects the first owner, and the others follow in cyclic order. `number` maps a local
+    /// node index to a cluster-wide node number.
+    ///
+    /// - Round robin and random select each owner in proportion to its member count. Each node has its own
+    ///   round-robin counter, so with several publishing nodes the distribution is even only on average.
+    /// - [`Strategy::LocalFirst`] selects the local node if it is an owner, and otherwise uses round robin.
+    /// - [`Strategy::Sticky`] selects the same owner on every node, as long as the set of owners does not
+    ///   change.
+    /// - The hash strategies select the same owner for the same key on every node. When members join or
+    ///   leave, keys move only in proportion to the change in the owners' shares.
     pub fn order<'a, N: Fn(u8) -> u64>(
         &'a self,
         strategy: Strategy,
@@ -95,83 +97,88 @@ impl Group {
         number: N,
     ) -> impl Iterator<Item = u8> + Clone + use<'a, N> {
         let first = match strategy {
-            Strategy::RoundRobin => self.in_turn(qos),
-            Strategy::LocalFirst => self.place(own).unwrap_or_else(|_| self.in_turn(qos)),
-            Strategy::Random => self.by_share(draw.random, qos),
+            Strategy::RoundRobin => self.round_robin(qos),
+            Strategy::LocalFirst => self.position(own).unwrap_or_else(|_| self.round_robin(qos)),
+            Strategy::Random => self.weighted(draw.random, qos),
             Strategy::Sticky => self.nearest(self.id, number, |_| 1),
             Strategy::HashClientId | Strategy::HashTopic => {
-                self.nearest(strategy.key(topic, draw), number, |owner| owner.members.taking(qos))
+                self.nearest(strategy.key(topic, draw), number, |owner| owner.members.accepting(qos))
             }
         };
         let (before, from) = self.owners.split_at(first);
-        from.iter().chain(before).filter(move |owner| owner.members.taking(qos) > 0).map(|owner| owner.node)
+        from.iter()
+            .chain(before)
+            .filter(move |owner| owner.members.accepting(qos) > 0)
+            .map(|owner| owner.node)
     }
 
-    fn in_turn(&self, qos: QoS) -> usize {
-        self.by_share(self.turn.fetch_add(1, Ordering::Relaxed).wrapping_mul(GOLDEN), qos)
+    fn round_robin(&self, qos: QoS) -> usize {
+        self.weighted(self.turn.fetch_add(1, Ordering::Relaxed).wrapping_mul(GOLDEN), qos)
     }
 
-    /// The owner of the member to which `key` points, with all members in a row.
-    fn by_share(&self, key: u64, qos: QoS) -> usize {
-        let members = |owner: &Owner| owner.members.taking(qos) as usize;
+    /// Maps `key` to one of all the group's members, and returns the index of that member's owner.
+    fn weighted(&self, key: u64, qos: QoS) -> usize {
+        let members = |owner: &Owner| owner.members.accepting(qos) as usize;
         let mut member = scale(key, self.owners.iter().map(members).sum());
-        let is_of_a_later_one = |owner: &&Owner| match member.checked_sub(members(owner)) {
+        let precedes_member = |owner: &&Owner| match member.checked_sub(members(owner)) {
             Some(rest) => {
                 member = rest;
                 true
             }
             None => false,
         };
-        self.owners.iter().take_while(is_of_a_later_one).count()
+        self.owners.iter().take_while(precedes_member).count()
     }
 
-    /// Weighted rendezvous hashing: each owner has a distance to `key`, which depends on nothing but the two and on its own
-    /// weight, so one that comes or goes changes the choice only where it is the nearest itself.
+    /// Weighted rendezvous hashing: returns the index of the owner nearest to `key`.
+    ///
+    /// A distance depends only on the key, the owner and its weight. Adding or removing an owner therefore
+    /// affects only the keys for which that owner is the nearest.
     fn nearest(&self, key: u64, number: impl Fn(u8) -> u64, weight: impl Fn(&Owner) -> u32) -> usize {
         let distance = |owner: &Owner| {
             let hash = SipHasher13::new_with_keys(key, number(owner.node)).hash(&[]);
-            // Above 0 and at most 1, each value as likely as the others.
+            // Uniformly distributed in (0, 1].
             let uniform = ((hash >> 11) + 1) as f64 / (1_u64 << 53) as f64;
             -uniform.ln() / f64::from(weight(owner))
         };
         let distances = self.owners.iter().map(distance).enumerate();
-        distances.min_by(|(_, one), (_, other)| one.total_cmp(other)).map_or(0, |(place, _)| place)
+        distances.min_by(|(_, one), (_, other)| one.total_cmp(other)).map_or(0, |(index, _)| index)
     }
 
-    /// Where the node stands among the owners, or would stand.
-    fn place(&self, node: u8) -> Result<usize, usize> {
+    /// Binary search for `node` among the owners.
+    fn position(&self, node: u8) -> Result<usize, usize> {
         self.owners.binary_search_by_key(&node, |owner| owner.node)
     }
 
-    /// Whether a node is one of the owners, with members for whatever message.
+    /// Returns whether `node` is an owner, for any QoS.
     #[must_use]
     pub fn has(&self, node: u8) -> bool {
-        self.place(node).is_ok()
+        self.position(node).is_ok()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.owners.is_empty()
     }
 
-    /// Sets the number of members on a node. With none it is no owner any more.
+    /// Sets the member count of `node`. With no members, the node is removed from the owners.
     pub(crate) fn set(&mut self, node: u8, members: Members) {
         let owner = Owner { node, members, is_stale: false };
-        match self.place(node) {
-            Ok(place) if members == Members::NONE => _ = self.owners.remove(place),
-            Ok(place) => self.owners[place] = owner,
+        match self.position(node) {
+            Ok(index) if members == Members::NONE => _ = self.owners.remove(index),
+            Ok(index) => self.owners[index] = owner,
             Err(_) if members == Members::NONE => {}
-            Err(place) => self.owners.insert(place, owner),
+            Err(index) => self.owners.insert(index, owner),
         }
     }
 
-    pub(crate) fn doubt(&mut self, node: u8) {
-        if let Ok(place) = self.place(node) {
-            self.owners[place].is_stale = true;
+    pub(crate) fn mark_stale(&mut self, node: u8) {
+        if let Ok(index) = self.position(node) {
+            self.owners[index].is_stale = true;
         }
     }
 
-    /// Whether a node was doubted, and has not been [set](Group::set) since.
-    pub(crate) fn is_doubted(&self, node: u8) -> bool {
-        self.place(node).is_ok_and(|place| self.owners[place].is_stale)
+    /// Returns whether `node` was marked stale and has not been [set](Group::set) since.
+    pub(crate) fn is_stale(&self, node: u8) -> bool {
+        self.position(node).is_ok_and(|index| self.owners[index].is_stale)
     }
 }

@@ -1,25 +1,26 @@
-//! Interest: which broker node wants which topics.
+//! Interest: which broker nodes need the messages on which topics.
 //!
-//! Each node counts what its clients subscribe to in an [`OwnInterest`], and sends the [`Notice`]s that come out of it to its
-//! peers. Each peer applies them to its [`PeerInterest`], which then says for a message to which nodes it has to go.
-//! Naming a node too many is harmless, because that node matches the message again, against its own [`Table`](crate::Table).
-//! Naming one too few would lose the message.
+//! Each node counts its clients' subscriptions in an [`OwnInterest`] and sends the resulting [`Notice`]s to
+//! its peers. Each peer applies them to its [`PeerInterest`], which determines the nodes that a message is
+//! forwarded to. A false positive is harmless, because the receiving node matches the message again against
+//! its own [`Table`](crate::Table). A false negative would lose the message.
 //!
-//! **Filters travel as hashes.** A tenant may have a million filters, but they have few [`Shape`]s: how many levels there are,
-//! which of them are `+`, and whether `#` comes last. To match a topic, a node takes for each shape of the tenant the levels
-//! that are not `+`, hashes them, and looks the hash up. No text is kept, and no trie is walked.
+//! **Filters are exchanged as hashes.** A tenant may have a million filters, but they have few distinct
+//! [`Shape`]s. A shape is the number of levels, the positions of `+`, and whether the filter ends with `#`.
+//! To match a topic, a node goes through the tenant's shapes, hashes the topic levels at the literal
+//! positions of each, and looks up the hash. It stores no filter text and traverses no trie.
 //!
-//! **Limits.** What a peer announces beyond a limit is not kept filter by filter. That peer then counts as one that wants every
-//! message of the tenant, until it has taken back what was beyond the limit.
+//! **Limits.** Filters that a peer announces beyond a limit are counted but not stored. The peer then
+//! receives every message of that tenant until it has withdrawn the excess filters.
 
 mod groups;
 mod index;
 mod notice;
 mod own;
 mod peers;
-mod pieces;
 mod sets;
 mod shape;
+mod split_map;
 
 pub use groups::{Group, Members};
 pub use index::{SHAPES_MAX, TENANTS_MAX};

@@ -3,55 +3,57 @@ use revoq_mqtt::QoS;
 use super::shape::FilterKey;
 use crate::strategy::stable_hash;
 
-/// Which messages a broker node wants from its peers.
+/// The QoS classes of messages that a broker node needs from its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wants {
-    /// Those of QoS 0.
+    /// QoS 0 messages.
     pub qos_0: bool,
-    /// Those of QoS 1 and 2.
+    /// QoS 1 and QoS 2 messages.
     pub qos_1_2: bool,
 }
 
-/// What changed in the interest of one broker node, for its peers.
+/// A change in one broker node's interest, sent to its peers.
 ///
-/// A peer needs all notices of a node, in their order. [`OwnInterest::sum`](super::OwnInterest::sum) shows whether it had them.
+/// A peer must apply all of a node's notices in order. The checksum
+/// [`OwnInterest::sum`](super::OwnInterest::sum) detects a missed notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// Of the clients that subscribe to a filter.
+    /// A change in the non-shared subscriptions to a filter.
     Filter {
         /// The filter.
         key: FilterKey,
-        /// What the node wanted of it before.
+        /// The QoS classes that the node needed before the change.
         was: Wants,
-        /// What it wants now. Nothing: the filter is gone.
+        /// The QoS classes that it needs now. [`Wants::NOTHING`] withdraws the filter.
         wants: Wants,
     },
-    /// Of the members of a shared subscription.
+    /// A change in the membership of a shared subscription.
     Group {
-        /// The filter behind the share name.
+        /// The filter without its shared subscription prefix.
         key: FilterKey,
         /// [`Group::id`](super::Group::id).
         group: u64,
-        /// [`Members`](super::Members) on this node before.
+        /// The node's encoded [`Members`](super::Members) before the change.
         was: u32,
-        /// Those on this node now. Zero: it is no owner any more.
+        /// The node's encoded members now. Zero means that the node is no longer an owner.
         members: u32,
     },
 }
 
 impl Wants {
-    /// No message.
+    /// No messages.
     pub const NOTHING: Wants = Wants { qos_0: false, qos_1_2: false };
-    /// Messages of every QoS, as connected clients do.
+    /// Messages of every QoS, which is what a connected client needs.
     pub const EVERYTHING: Wants = Wants { qos_0: true, qos_1_2: true };
 
-    /// In the order of [`class`].
+    /// Returns the flags indexed by [`qos_class`].
     pub(crate) fn by_class(self) -> [bool; 2] {
         [self.qos_0, self.qos_1_2]
     }
 }
 
-/// The same on every node: peers exchange these bits, and sum them up.
+/// The wire format, which must be the same on every node: peers exchange these bits and include them in the
+/// checksum.
 impl From<Wants> for u8 {
     fn from(wants: Wants) -> u8 {
         u8::from(wants.qos_0) | u8::from(wants.qos_1_2) << 1
@@ -70,14 +72,14 @@ impl From<[bool; 2]> for Wants {
     }
 }
 
-/// The place of a QoS in arrays that keep QoS 0 apart from the others.
-pub(crate) fn class(qos: QoS) -> usize {
+/// Returns the index into per-class arrays: 0 for QoS 0, and 1 for QoS 1 and 2.
+pub(crate) fn qos_class(qos: QoS) -> usize {
     usize::from(qos != QoS::AtMostOnce)
 }
 
 impl Notice {
-    /// What this notice adds to the sum over everything that its node announces. It wraps.
-    pub(crate) fn difference(&self) -> u64 {
+    /// Returns the amount that this notice adds, with wrapping, to its node's interest checksum.
+    pub(crate) fn checksum_delta(&self) -> u64 {
         match *self {
             Notice::Filter { key, was, wants } => {
                 let term = |wants: Wants| term(key, 0, u8::from(wants).into());
@@ -90,7 +92,8 @@ impl Notice {
     }
 }
 
-/// One line of what is summed up. The same on every node; zero for what is not announced.
+/// Returns the checksum term of one filter or group, or zero if it is not announced. Must be the same on
+/// every node.
 fn term(key: FilterKey, group: u64, value: u32) -> u64 {
     if value == 0 {
         return 0;
@@ -108,12 +111,12 @@ fn term(key: FilterKey, group: u64, value: u32) -> u64 {
 mod tests {
     use super::*;
 
-    /// Another version of a node must come to the same sum.
+    /// Nodes that run different releases must compute the same checksum.
     #[test]
-    fn differences_stay_what_they_were() {
+    fn checksum_deltas_match_their_test_vectors() {
         let key = FilterKey::new(1, &"a/+".parse().expect("a filter"));
-        let filter = |was, wants| Notice::Filter { key, was, wants }.difference();
-        let group = |was, members| Notice::Group { key, group: 5, was, members }.difference();
+        let filter = |was, wants| Notice::Filter { key, was, wants }.checksum_delta();
+        let group = |was, members| Notice::Group { key, group: 5, was, members }.checksum_delta();
         assert_eq!(
             (filter(Wants::NOTHING, Wants::EVERYTHING), group(0, 3)),
             (9_572_755_220_493_780_414, 2_117_586_602_621_153_613)

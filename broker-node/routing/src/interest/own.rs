@@ -6,47 +6,52 @@ use revoq_mqtt::TopicFilter;
 use super::groups::Members;
 use super::notice::{Notice, Wants};
 use super::shape::FilterKey;
-use crate::hash::{HashKeys, give_back};
+use crate::hash::{HashKeys, shrink_if_sparse};
 use crate::strategy::stable_hash;
 
-/// What the clients of this broker node subscribe to, counted, so that peers are only told of the first and the last.
+/// The subscriptions of this broker node's clients.
+///
+/// Filters are reference-counted, so peers are notified only of the first subscriber and of the last one to
+/// leave.
 pub struct OwnInterest {
-    filters: HashMap<FilterKey, Counts, RandomState>,
-    /// Members, by group and the filter behind its share name: those that take every QoS, and those that take QoS 0 alone.
+    filters: HashMap<FilterKey, QosCounts, RandomState>,
+    /// Member counts, keyed by group id and inner filter: members that accept every QoS, and members that
+    /// accept only QoS 0.
     groups: HashMap<(u64, FilterKey), [u32; 2], RandomState>,
     sum: u64,
 }
 
-/// How many want QoS 0, and how many QoS 1 and 2.
+/// Reference counts for the two QoS classes: QoS 0, and QoS 1 and 2.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Counts([u32; 2]);
+pub(crate) struct QosCounts([u32; 2]);
 
-impl Counts {
-    /// One that wanted `was` now wants `wants`.
+impl QosCounts {
+    /// Updates the counts for one subscriber that changes from `was` to `wants`.
     pub(crate) fn change(&mut self, was: Wants, wants: Wants) {
         for ((count, was), wants) in self.0.iter_mut().zip(was.by_class()).zip(wants.by_class()) {
             *count = count.saturating_add(wants.into()).saturating_sub(was.into());
         }
     }
 
-    /// What all of them want together.
+    /// Returns the classes that have at least one subscriber.
     pub(crate) fn wants(self) -> Wants {
         self.0.map(|count| count > 0).into()
     }
 }
 
 impl OwnInterest {
-    /// Nobody subscribes to anything.
+    /// Creates an empty interest.
     #[must_use]
     pub fn new(keys: HashKeys) -> OwnInterest {
         let (filters, groups) = (HashMap::with_hasher(keys.hasher()), HashMap::with_hasher(keys.hasher()));
         OwnInterest { filters, groups, sum: 0 }
     }
 
-    /// A client subscribes to `filter` and wants these messages from other nodes. What peers must be told, if anything.
+    /// Records a subscription that needs the QoS classes `wants` from other nodes. Returns the notice to send
+    /// to peers, if any.
     ///
-    /// `tenant` is the [`stable_hash`] of its name. For a shared subscription this is one more member that can take messages: all of
-    /// them, or those of QoS 0.
+    /// `tenant` is the [`stable_hash`] of the tenant's name. For a shared subscription, this adds a member
+    /// that accepts either every QoS or only QoS 0.
     pub fn add(&mut self, tenant: u64, filter: &TopicFilter, wants: Wants) -> Option<Notice> {
         match filter.inner() {
             Some(inner) => {
@@ -56,7 +61,7 @@ impl OwnInterest {
         }
     }
 
-    /// Takes back one [`OwnInterest::add`] with the same arguments. What peers must be told, if anything.
+    /// Undoes one [`OwnInterest::add`] with the same arguments. Returns the notice to send to peers, if any.
     pub fn remove(&mut self, tenant: u64, filter: &TopicFilter, wants: Wants) -> Option<Notice> {
         match filter.inner() {
             Some(inner) => self.change_group(filter, FilterKey::new(tenant, &inner), wants, |members| {
@@ -66,7 +71,7 @@ impl OwnInterest {
         }
     }
 
-    /// Everything that is announced, for a peer that knows nothing of this node.
+    /// Returns a snapshot of the whole interest as notices, for a peer that starts from nothing.
     pub fn all(&self) -> impl Iterator<Item = Notice> {
         let filters = self.filters.iter().map(|(key, counts)| Notice::Filter {
             key: *key,
@@ -77,13 +82,13 @@ impl OwnInterest {
             key: *key,
             group: *group,
             was: 0,
-            members: announced(*members),
+            members: encode_members(*members),
         });
         filters.chain(groups)
     }
 
-    /// A sum over everything that is announced. A peer that had all notices has the same
-    /// ([`PeerInterest::sum`](super::PeerInterest::sum)).
+    /// Returns the checksum of the announced interest. A peer that has applied all notices computes the same
+    /// value in [`PeerInterest::sum`](super::PeerInterest::sum).
     #[must_use]
     pub fn sum(&self) -> u64 {
         self.sum
@@ -96,9 +101,9 @@ impl OwnInterest {
         let after = counts.wants();
         if after == Wants::NOTHING {
             self.filters.remove(&key);
-            give_back(&mut self.filters);
+            shrink_if_sparse(&mut self.filters);
         }
-        (before != after).then(|| self.tell(Notice::Filter { key, was: before, wants: after }))
+        (before != after).then(|| self.add_to_checksum(Notice::Filter { key, was: before, wants: after }))
     }
 
     fn change_group(
@@ -110,24 +115,24 @@ impl OwnInterest {
     ) -> Option<Notice> {
         let group = stable_hash(filter.as_bytes());
         let members = self.groups.entry((group, key)).or_default();
-        let was = announced(*members);
-        let of_its_kind = &mut members[usize::from(!wants.qos_1_2)];
-        *of_its_kind = change(*of_its_kind);
-        let members = announced(*members);
+        let was = encode_members(*members);
+        let count = &mut members[usize::from(!wants.qos_1_2)];
+        *count = change(*count);
+        let members = encode_members(*members);
         if members == 0 {
             self.groups.remove(&(group, key));
-            give_back(&mut self.groups);
+            shrink_if_sparse(&mut self.groups);
         }
-        (was != members).then(|| self.tell(Notice::Group { key, group, was, members }))
+        (was != members).then(|| self.add_to_checksum(Notice::Group { key, group, was, members }))
     }
 
-    fn tell(&mut self, notice: Notice) -> Notice {
-        self.sum = self.sum.wrapping_add(notice.difference());
+    fn add_to_checksum(&mut self, notice: Notice) -> Notice {
+        self.sum = self.sum.wrapping_add(notice.checksum_delta());
         notice
     }
 }
 
-fn announced([all, qos_0]: [u32; 2]) -> u32 {
-    let at_most = |count: u32| u16::try_from(count).unwrap_or(u16::MAX);
-    Members { all: at_most(all), qos_0: at_most(qos_0) }.into()
+fn encode_members([all, qos_0]: [u32; 2]) -> u32 {
+    let saturate = |count: u32| u16::try_from(count).unwrap_or(u16::MAX);
+    Members { all: saturate(all), qos_0: saturate(qos_0) }.into()
 }

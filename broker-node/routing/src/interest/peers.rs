@@ -4,36 +4,38 @@ use ahash::RandomState;
 use revoq_mqtt::{QoS, Topic};
 
 use super::groups::{Group, Groups, Members};
-use super::index::Index;
-use super::notice::{Notice, Wants, class};
-use super::own::Counts;
-use super::sets::{EMPTY, Nodes, Sets};
+use super::index::FilterIndex;
+use super::notice::{Notice, Wants, qos_class};
+use super::own::QosCounts;
+use super::sets::{EMPTY, NodeSet, NodeSetPool};
 use super::shape::{FilterKey, Shape};
-use crate::hash::{HashKeys, give_back};
+use crate::hash::{HashKeys, shrink_if_sparse};
 
-/// What the other broker nodes want, as far as they have announced it.
+/// The interest that the other broker nodes have announced.
 ///
-/// The caller gives each node a number, and may use it again after [`PeerInterest::forget`]. When a link begins, or when
-/// [`PeerInterest::sum`] shows that notices were lost, the peer announces everything again:
+/// The caller assigns each node an index, which it may reuse after [`PeerInterest::forget`]. When a link is
+/// established, or when [`PeerInterest::sum`] shows that notices were lost, the peer resyncs:
 ///
-/// 1. [`begin`](PeerInterest::begin), and from now on the peer gets every message;
-/// 2. [`apply`](PeerInterest::apply) for each [`Notice`] of [`OwnInterest::all`](super::OwnInterest::all);
-/// 3. [`complete`](PeerInterest::complete), and from now on it gets what it wants;
-/// 4. [`apply`](PeerInterest::apply) for each later notice.
+/// 1. Call [`begin`](PeerInterest::begin). The peer now receives every message.
+/// 2. Call [`apply`](PeerInterest::apply) for each [`Notice`] from
+///    [`OwnInterest::all`](super::OwnInterest::all).
+/// 3. Call [`complete`](PeerInterest::complete). The peer now receives only the messages that it needs.
+/// 4. Call [`apply`](PeerInterest::apply) for each later notice.
 ///
-/// The own node has a number too. Its notices of [groups](Notice::Group) are applied like those of peers, so that its members take
-/// part when an owner is chosen. Its other notices are not applied.
+/// The local node also has an index. Apply its [group notices](Notice::Group) like a peer's, so that its
+/// members take part in owner selection. Do not apply its other notices.
 pub struct PeerInterest {
-    /// For each filter, the number of the set of nodes that want it.
-    filters: Index<u32>,
-    sets: Sets,
-    groups: Index<Groups>,
-    /// Nodes that get every message of every tenant.
-    unbounded: Nodes,
-    /// By the number of the node.
+    /// For each filter, the id in `sets` of the nodes that need it.
+    filters: FilterIndex<u32>,
+    sets: NodeSetPool,
+    groups: FilterIndex<Groups>,
+    /// Nodes that receive every message of every tenant.
+    receive_all: NodeSet,
+    /// Indexed by node.
     peers: Vec<Peer>,
-    /// What nodes want of a tenant beyond the limits. Their sum stands in `filters`, under [`Shape::ANY`].
-    beyond: HashMap<(u64, u8), Counts, RandomState>,
+    /// Counts of the filters that exceed a limit, by tenant and node. `filters` holds their union under
+    /// [`Shape::ANY`].
+    overflow: HashMap<(u64, u8), QosCounts, RandomState>,
     announced_max: usize,
 }
 
@@ -42,87 +44,91 @@ struct Peer {
     sum: u64,
     filters: usize,
     groups: usize,
-    /// It announced filters of too many tenants to remember which, so it stays unbounded until it begins anew.
-    has_lost_tenants: bool,
+    /// The peer announced filters for more tenants than can be tracked, so it receives every message until
+    /// its next resync.
+    exceeds_tenant_limit: bool,
 }
 
 impl PeerInterest {
-    /// Nobody wants anything. Of each node so many filters are kept, and so many groups; of more filters it only counts that there
-    /// are more.
+    /// Creates an empty interest. At most `announced_max` filters and as many groups are stored per node.
+    /// Further filters are only counted.
     #[must_use]
     pub fn new(keys: HashKeys, announced_max: usize) -> PeerInterest {
         PeerInterest {
-            filters: Index::new(keys),
-            sets: Sets::new(keys),
-            groups: Index::new(keys),
-            unbounded: Nodes::default(),
+            filters: FilterIndex::new(keys),
+            sets: NodeSetPool::new(keys),
+            groups: FilterIndex::new(keys),
+            receive_all: NodeSet::default(),
             peers: vec![Peer::default(); usize::from(u8::MAX) + 1],
-            beyond: HashMap::with_hasher(keys.hasher()),
+            overflow: HashMap::with_hasher(keys.hasher()),
             announced_max,
         }
     }
 
-    /// Calls `each` once with every node that wants messages of this topic and QoS.
+    /// Calls `each` once for every node that needs messages with this topic and QoS.
     ///
-    /// `tenant` is the [`stable_hash`](crate::stable_hash) of its name.
+    /// `tenant` is the [`stable_hash`](crate::stable_hash) of the tenant's name.
     pub fn each_node(&self, tenant: u64, topic: &Topic, qos: QoS, each: impl FnMut(u8)) {
-        let mut nodes = self.unbounded;
-        self.filters.matches(tenant, topic, |set| nodes |= self.sets.nodes(*set)[class(qos)]);
+        let mut nodes = self.receive_all;
+        self.filters.matches(tenant, topic, |set| nodes |= self.sets.nodes(*set)[qos_class(qos)]);
         nodes.for_each(each);
     }
 
-    /// Calls `each` with every group that may match the topic: an owner matches it again.
+    /// Calls `each` for every group that may match `topic`. False positives are possible, so the owner
+    /// matches the topic again.
     pub fn each_group(&self, tenant: u64, topic: &Topic, mut each: impl FnMut(&Group)) {
         self.groups.matches(tenant, topic, |groups| groups.values().for_each(&mut each));
     }
 
-    /// Whether a node is an owner of any group.
+    /// Returns whether `node` is an owner of any group.
     #[must_use]
     pub fn has_groups(&self, node: u8) -> bool {
         self.peers[usize::from(node)].groups > 0
     }
 
-    /// A sum over everything that a node announces, as it has it itself ([`OwnInterest::sum`](super::OwnInterest::sum)).
+    /// Returns the checksum of the interest announced by `node`, for comparison with its
+    /// [`OwnInterest::sum`](super::OwnInterest::sum).
     #[must_use]
     pub fn sum(&self, node: u8) -> u64 {
         self.peers[usize::from(node)].sum
     }
 
-    /// A node announces everything anew. It gets every message until that is [complete](PeerInterest::complete), and it stays an
-    /// owner of the groups of which it was one.
+    /// Starts a resync of `node`. Until [`complete`](PeerInterest::complete), the node receives every message
+    /// and remains an owner of its groups.
     pub fn begin(&mut self, node: u8) {
         self.forget_filters(node);
         self.groups.retain(|groups| {
-            groups.values_mut().for_each(|group| group.doubt(node));
+            groups.values_mut().for_each(|group| group.mark_stale(node));
             true
         });
         let peer = &mut self.peers[usize::from(node)];
         *peer = Peer { groups: peer.groups, ..Peer::default() };
-        self.unbounded.set(node, true);
+        self.receive_all.set(node, true);
     }
 
-    /// A node has announced everything.
+    /// Finishes a resync, and removes `node` from the groups that it did not announce again.
     pub fn complete(&mut self, node: u8) {
-        self.leave_groups(node, |group| group.is_doubted(node));
-        self.unbounded.set(node, self.peers[usize::from(node)].has_lost_tenants);
+        self.leave_groups(node, |group| group.is_stale(node));
+        self.receive_all.set(node, self.peers[usize::from(node)].exceeds_tenant_limit);
     }
 
-    /// A node is gone.
+    /// Removes all state of `node`.
     pub fn forget(&mut self, node: u8) {
         self.forget_filters(node);
         self.leave_groups(node, |_| true);
-        self.unbounded.set(node, false);
+        self.receive_all.set(node, false);
         self.peers[usize::from(node)] = Peer::default();
     }
 
-    /// What a node has announced. False if that is beyond a limit, or takes back what is.
+    /// Applies a notice from `node`. Returns false if the notice exceeds a limit or withdraws a filter that
+    /// exceeded one.
     ///
-    /// A filter beyond a limit counts as one that matches everything of its tenant; or everything of every tenant, if there are too
-    /// many tenants. A group that is beyond `announced_max`, or whose tenant is one too many, is left out: its members on that node
-    /// only get what is published there.
+    /// A filter that exceeds a limit is treated as matching every topic of its tenant, or of all tenants if
+    /// it exceeds the tenant limit. A group that exceeds `announced_max` or the tenant limit is ignored, so
+    /// its members on that node receive only messages published on that node.
     pub fn apply(&mut self, node: u8, notice: &Notice) -> bool {
         let peer = &mut self.peers[usize::from(node)];
-        peer.sum = peer.sum.wrapping_add(notice.difference());
+        peer.sum = peer.sum.wrapping_add(notice.checksum_delta());
         match *notice {
             Notice::Filter { key, was, wants } => self.apply_filter(node, key, was, wants),
             Notice::Group { key, group, members, .. } => self.apply_group(node, key, group, members),
@@ -132,36 +138,38 @@ impl PeerInterest {
     fn apply_filter(&mut self, node: u8, key: FilterKey, was: Wants, wants: Wants) -> bool {
         let is_any = key.shape == Shape::ANY;
         let set = self.filters.get(key).filter(|_| !is_any);
-        let is_kept = set.is_some_and(|set| self.sets.wants(*set, node) != Wants::NOTHING);
-        // One that was beyond a limit stays there, or taking it back would leave it counted.
+        let is_stored = set.is_some_and(|set| self.sets.wants(*set, node) != Wants::NOTHING);
+        // A filter that overflowed must stay in the overflow count. Otherwise withdrawing it would not
+        // decrement that count.
         let is_new = was == Wants::NOTHING && wants != Wants::NOTHING && !is_any;
         let has_room = self.peers[usize::from(node)].filters < self.announced_max;
-        if (is_kept || (is_new && has_room)) && self.set_wants(node, key, wants) {
+        if (is_stored || (is_new && has_room)) && self.set_wants(node, key, wants) {
             let filters = &mut self.peers[usize::from(node)].filters;
-            *filters = *filters + usize::from(wants != Wants::NOTHING) - usize::from(is_kept);
+            *filters = *filters + usize::from(wants != Wants::NOTHING) - usize::from(is_stored);
             return true;
         }
-        self.apply_beyond(node, key.tenant, was, wants)
+        self.apply_overflow(node, key.tenant, was, wants)
     }
 
-    /// Always false, as [`PeerInterest::apply`] is for what is beyond a limit.
-    fn apply_beyond(&mut self, node: u8, tenant: u64, was: Wants, wants: Wants) -> bool {
-        let counts = self.beyond.entry((tenant, node)).or_default();
+    /// Counts a filter that exceeds a limit. Always returns false, the result of [`PeerInterest::apply`] for
+    /// such a filter.
+    fn apply_overflow(&mut self, node: u8, tenant: u64, was: Wants, wants: Wants) -> bool {
+        let counts = self.overflow.entry((tenant, node)).or_default();
         counts.change(was, wants);
         let all = counts.wants();
         let is_counted = self.set_wants(node, FilterKey::any(tenant), all);
         if !is_counted && all != Wants::NOTHING {
-            self.peers[usize::from(node)].has_lost_tenants = true;
-            self.unbounded.set(node, true);
+            self.peers[usize::from(node)].exceeds_tenant_limit = true;
+            self.receive_all.set(node, true);
         }
         if !is_counted || all == Wants::NOTHING {
-            self.beyond.remove(&(tenant, node));
-            give_back(&mut self.beyond);
+            self.overflow.remove(&(tenant, node));
+            shrink_if_sparse(&mut self.overflow);
         }
         false
     }
 
-    /// False if there is no room for the filter.
+    /// Returns false if a limit prevents storing the filter.
     fn set_wants(&mut self, node: u8, key: FilterKey, wants: Wants) -> bool {
         let Some(set) = self.filters.entry(key) else { return false };
         self.sets.change(set, node, wants);
@@ -173,10 +181,11 @@ impl PeerInterest {
 
     fn apply_group(&mut self, node: u8, key: FilterKey, id: u64, members: u32) -> bool {
         let any = FilterKey::any(key.tenant);
-        // All owners of a group stand in one place, or each place would give the message to one of them.
-        let place = [key, any].into_iter().find_map(|key| Some((key, self.groups.get(key)?.get(&id)?)));
-        let was_owner = place.is_some_and(|(_, group)| group.has(node));
-        let place = place.map(|(key, _)| key);
+        // All owners of a group must be stored under one key. Otherwise a message would be delivered once per
+        // key.
+        let existing = [key, any].into_iter().find_map(|key| Some((key, self.groups.get(key)?.get(&id)?)));
+        let was_owner = existing.is_some_and(|(_, group)| group.has(node));
+        let existing = existing.map(|(key, _)| key);
         if !was_owner && members == 0 {
             return true;
         }
@@ -184,10 +193,10 @@ impl PeerInterest {
         if !was_owner && *count >= self.announced_max {
             return false;
         }
-        let key = match place {
+        let key = match existing {
             Some(key) => key,
             None if self.groups.entry(key).is_some() => key,
-            // Its shape is one too many: its owners are asked for every message of the tenant.
+            // The shape limit is reached, so the group's owners are offered every message of the tenant.
             None => any,
         };
         let Some(groups) = self.groups.entry(key) else { return false };
@@ -203,7 +212,7 @@ impl PeerInterest {
         true
     }
 
-    /// Takes a node out of the groups for which `leaves` says true.
+    /// Removes `node` from the groups for which `leaves` returns true.
     fn leave_groups(&mut self, node: u8, leaves: impl Fn(&Group) -> bool) {
         let count = &mut self.peers[usize::from(node)].groups;
         self.groups.retain(|groups| {
@@ -219,14 +228,14 @@ impl PeerInterest {
     }
 
     fn forget_filters(&mut self, node: u8) {
-        if let Some(numbers) = self.sets.forget(node) {
+        if let Some(new_ids) = self.sets.forget(node) {
             self.filters.retain(|set| {
-                *set = numbers[*set as usize];
+                *set = new_ids[*set as usize];
                 *set != EMPTY
             });
         }
-        self.beyond.retain(|(_, of), _| *of != node);
-        give_back(&mut self.beyond);
+        self.overflow.retain(|(_, peer), _| *peer != node);
+        shrink_if_sparse(&mut self.overflow);
     }
 }
 
@@ -235,9 +244,9 @@ mod tests {
     use super::*;
     use crate::interest::OwnInterest;
 
-    /// Most devices have a filter of their own.
+    /// Most devices subscribe to a unique filter.
     #[test]
-    fn a_filter_of_another_node_takes_less_than_32_bytes() {
+    fn a_peer_filter_uses_less_than_32_bytes() {
         let keys = HashKeys::from([1, 2, 3, 4]);
         let mut peers = PeerInterest::new(keys, usize::MAX);
         for node in 0..3_u8 {

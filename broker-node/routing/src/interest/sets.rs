@@ -6,45 +6,45 @@ use ahash::RandomState;
 use super::notice::Wants;
 use crate::hash::HashKeys;
 
-/// Broker nodes, a bit for each.
+/// A bit set of broker nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Nodes([u64; 4]);
+pub(crate) struct NodeSet([u64; 4]);
 
-/// Who wants QoS 0, and who wants QoS 1 and 2: in the order of [`class`](super::notice::class).
-pub(crate) type Wanting = [Nodes; 2];
+/// The nodes that need each QoS class, indexed by [`qos_class`](super::notice::qos_class).
+pub(crate) type NodesByClass = [NodeSet; 2];
 
-/// Sets of nodes, each kept once, however many filters it stands for.
+/// Interned node sets: each distinct set is stored once, however many filters refer to it.
 ///
-/// Most filters are wanted by one node, or by all, so there are few different sets. A filter names its set by a number, which
-/// takes 4 bytes, whatever the number of nodes.
-pub(crate) struct Sets {
-    /// The first is the empty set, which is never given up.
-    sets: Vec<Set>,
-    numbers: HashMap<Wanting, u32, RandomState>,
-    /// Numbers without a set.
+/// Most filters are needed by one node or by all, so there are few distinct sets. A filter refers to its set
+/// by a 4-byte id, regardless of the number of nodes.
+pub(crate) struct NodeSetPool {
+    /// Indexed by id. The first entry is the empty set, which is never freed.
+    sets: Vec<InternedSet>,
+    ids: HashMap<NodesByClass, u32, RandomState>,
+    /// Unused ids.
     free: Vec<u32>,
 }
 
-struct Set {
-    nodes: Wanting,
+struct InternedSet {
+    nodes: NodesByClass,
     filters: usize,
 }
 
-/// The number of the empty set, and the default one.
+/// The id of the empty set. It equals `u32::default()`.
 pub(crate) const EMPTY: u32 = 0;
 
-impl Nodes {
-    fn place(node: u8) -> (usize, u64) {
+impl NodeSet {
+    fn word_and_mask(node: u8) -> (usize, u64) {
         (usize::from(node / 64), 1 << (node % 64))
     }
 
     pub(crate) fn contains(self, node: u8) -> bool {
-        let (word, bit) = Nodes::place(node);
+        let (word, bit) = NodeSet::word_and_mask(node);
         self.0[word] & bit != 0
     }
 
     pub(crate) fn set(&mut self, node: u8, is_in: bool) {
-        let (word, bit) = Nodes::place(node);
+        let (word, bit) = NodeSet::word_and_mask(node);
         self.0[word] = if is_in { self.0[word] | bit } else { self.0[word] & !bit };
     }
 
@@ -59,75 +59,78 @@ impl Nodes {
     }
 }
 
-impl BitOrAssign for Nodes {
-    fn bitor_assign(&mut self, other: Nodes) {
+impl BitOrAssign for NodeSet {
+    fn bitor_assign(&mut self, other: NodeSet) {
         self.0.iter_mut().zip(other.0).for_each(|(word, other)| *word |= other);
     }
 }
 
-impl Sets {
-    pub(crate) fn new(keys: HashKeys) -> Sets {
-        let nodes = Wanting::default();
-        let mut numbers = HashMap::with_hasher(keys.hasher());
-        numbers.insert(nodes, EMPTY);
-        Sets { sets: vec![Set { nodes, filters: 0 }], numbers, free: Vec::new() }
+impl NodeSetPool {
+    pub(crate) fn new(keys: HashKeys) -> NodeSetPool {
+        let nodes = NodesByClass::default();
+        let mut ids = HashMap::with_hasher(keys.hasher());
+        ids.insert(nodes, EMPTY);
+        NodeSetPool { sets: vec![InternedSet { nodes, filters: 0 }], ids, free: Vec::new() }
     }
 
-    pub(crate) fn nodes(&self, set: u32) -> &Wanting {
+    pub(crate) fn nodes(&self, set: u32) -> &NodesByClass {
         &self.sets[set as usize].nodes
     }
 
-    /// What a node wants of the filters of this set.
+    /// Returns the QoS classes that `node` needs in this set.
     pub(crate) fn wants(&self, set: u32, node: u8) -> Wants {
         self.nodes(set).map(|nodes| nodes.contains(node)).into()
     }
 
-    /// Puts one filter into the set in which this node wants `wants`, and all others what they did.
+    /// Moves one filter from `set` to the set in which `node` needs `wants` and all other nodes are
+    /// unchanged.
     pub(crate) fn change(&mut self, set: &mut u32, node: u8, wants: Wants) {
-        let next = self.beside(*set, node, wants);
+        let next = self.with_wants(*set, node, wants);
         self.move_filters(1, *set, next);
         *set = next;
     }
 
-    /// Takes a node out of all sets. The new number of each set, by its old one; `None` if the node was in none.
+    /// Removes `node` from all sets. Returns the new id of each set, indexed by old id, or `None` if the node
+    /// was in no set.
     pub(crate) fn forget(&mut self, node: u8) -> Option<Vec<u32>> {
         let mut is_changed = false;
-        let mut numbers = Vec::with_capacity(self.sets.len());
+        let mut ids = Vec::with_capacity(self.sets.len());
         for set in (0..).take(self.sets.len()) {
             let mut next = set;
             if self.wants(set, node) != Wants::NOTHING {
                 is_changed = true;
-                next = self.beside(set, node, Wants::NOTHING);
+                next = self.with_wants(set, node, Wants::NOTHING);
                 self.move_filters(self.sets[set as usize].filters, set, next);
             }
-            numbers.push(next);
+            ids.push(next);
         }
-        is_changed.then_some(numbers)
+        is_changed.then_some(ids)
     }
 
-    /// The set that differs from this one in what `node` wants.
-    fn beside(&mut self, set: u32, node: u8, wants: Wants) -> u32 {
+    /// Returns the id of the set that equals `set` except that `node` needs `wants`, creating it if
+    /// necessary.
+    fn with_wants(&mut self, set: u32, node: u8, wants: Wants) -> u32 {
         let mut nodes = *self.nodes(set);
         nodes.iter_mut().zip(wants.by_class()).for_each(|(nodes, wants)| nodes.set(node, wants));
-        if let Some(number) = self.numbers.get(&nodes) {
-            return *number;
+        if let Some(id) = self.ids.get(&nodes) {
+            return *id;
         }
-        let new = Set { nodes, filters: 0 };
-        let number = match self.free.pop() {
-            Some(number) => {
-                self.sets[number as usize] = new;
-                number
+        let new = InternedSet { nodes, filters: 0 };
+        let id = match self.free.pop() {
+            Some(id) => {
+                self.sets[id as usize] = new;
+                id
             }
             None => {
                 self.sets.push(new);
-                u32::try_from(self.sets.len() - 1).expect("fewer sets than memory for 4 billion")
+                u32::try_from(self.sets.len() - 1).expect("memory runs out before 2^32 sets")
             }
         };
-        self.numbers.insert(nodes, number);
-        number
+        self.ids.insert(nodes, id);
+        id
     }
 
-    /// Gives the old set up once no filter is left in it.
+    /// Moves `count` filter references between sets, and frees the old set if it has none left.
     fn move_filters(&mut self, count: usize, from: u32, to: u32) {
         if to != EMPTY {
             self.sets[to as usize].filters += count;
@@ -138,16 +141,16 @@ impl Sets {
         let set = &mut self.sets[from as usize];
         set.filters -= count;
         if set.filters == 0 {
-            self.numbers.remove(&set.nodes);
-            set.nodes = Wanting::default();
+            self.ids.remove(&set.nodes);
+            set.nodes = NodesByClass::default();
             self.free.push(from);
         }
     }
 
-    /// Sets that are in use.
+    /// Returns the number of sets in use, excluding the empty set.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.numbers.len() - 1
+        self.ids.len() - 1
     }
 }
 
@@ -156,8 +159,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_are_shared_and_given_up() {
-        let mut sets = Sets::new(HashKeys::from([1, 2, 3, 4]));
+    fn sets_are_interned_and_freed() {
+        let mut sets = NodeSetPool::new(HashKeys::from([1, 2, 3, 4]));
         let mut filters = [EMPTY; 100];
         for node in [0, 63, 64, 255] {
             filters.iter_mut().for_each(|set| sets.change(set, node, Wants::EVERYTHING));
@@ -165,8 +168,8 @@ mod tests {
         }
         sets.change(&mut filters[0], 64, Wants::NOTHING);
         assert_eq!(sets.len(), 2);
-        let numbers = sets.forget(64).expect("it was in one");
-        filters.iter_mut().for_each(|set| *set = numbers[*set as usize]);
+        let ids = sets.forget(64).expect("it was in one");
+        filters.iter_mut().for_each(|set| *set = ids[*set as usize]);
         assert_eq!((sets.len(), filters, sets.forget(64)), (1, [filters[0]; 100], None));
         let mut nodes = Vec::new();
         sets.nodes(filters[0])[0].for_each(|node| nodes.push(node));
@@ -175,6 +178,6 @@ mod tests {
             filters.iter_mut().for_each(|set| sets.change(set, node, Wants::NOTHING));
         }
         assert_eq!((sets.len(), filters), (0, [EMPTY; 100]));
-        assert!(sets.sets.len() < 5, "numbers are used again");
+        assert!(sets.sets.len() < 5, "ids are reused");
     }
 }

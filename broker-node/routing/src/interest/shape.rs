@@ -1,50 +1,53 @@
 use revoq_mqtt::{Level, Topic, TopicFilter};
 use siphasher::sip::SipHasher13;
 
-/// Levels that are told apart: as many as find room in a [`Shape`]. A filter with more is announced by its first ones, with `#`
-/// behind them.
+/// Maximum number of levels that fit in a [`Shape`]. A longer filter is announced as its first levels
+/// followed by `#`.
 const LEVELS_MAX: usize = 30;
 
-/// What filters have in common that are looked up alike: the number of levels, which of them are `+`, and whether `#` comes
-/// last.
+/// The wildcard pattern of a filter: its number of levels, the positions of `+`, and whether it ends with
+/// `#`. Filters with the same shape are looked up in the same way.
 ///
-/// It is one number, so that peers can exchange it. Bit 0 says whether `#` comes last. Above it each level has a bit, the first
-/// level the lowest, which is set for `+`. The highest bit that is set stands for no level: it marks the end. Where there is no
-/// such mark, the shape is [`Shape::ANY`], so there is no number that a reader has to refuse.
+/// A shape is encoded as one integer, which peers exchange. Bit 0 is set if the filter ends with `#`. Each
+/// following bit represents one level, starting with the first, and is set for `+`. The highest set bit is an
+/// end marker, not a level. A value without an end marker decodes as [`Shape::ANY`], so every integer is
+/// valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Shape(u32);
 
-/// A filter, as broker nodes name it to each other.
+/// The hashed form of a filter that broker nodes exchange.
 ///
-/// Two filters with the same key count as one. That happens to few, and costs a message too many at worst.
+/// Filters with the same key are treated as one. Collisions are rare, and at worst cause a message to be
+/// forwarded unnecessarily.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct FilterKey {
     /// [`stable_hash`](crate::stable_hash) of the tenant's name.
     pub tenant: u64,
     /// The shape of the filter.
     pub shape: Shape,
-    /// Hash of the levels that are neither `+` nor `#`, and of their places. The same on every node and in every version.
+    /// Hash of the literal levels and their positions. The same on every node and in every release.
     pub hash: u64,
 }
 
-/// The levels of a topic, hashed once and then looked up under any number of shapes.
+/// A topic whose levels are hashed once, for lookups under any number of shapes.
 pub(crate) struct HashedTopic {
-    /// At each place, the sum of the hashes of all levels before it. So the hash of one level is the difference of two neighbours.
+    /// Prefix sums of the level hashes. The hash of level `i` is `sums[i + 1] - sums[i]`.
     sums: [u64; LEVELS_MAX + 1],
-    /// `LEVELS_MAX + 1` also stands for more.
+    /// The number of levels, saturating at `LEVELS_MAX + 1`.
     levels: usize,
     is_reserved: bool,
 }
 
 impl Shape {
-    /// Fits every topic, even those that begin with `$`, which `#` does not match.
+    /// Matches every topic. Unlike `#`, it also matches topics that start with `$`.
     pub const ANY: Shape = Shape(0);
 
     fn new(levels: usize, singles: u32, multi: bool) -> Shape {
         Shape(((1 << levels) | singles) << 1 | u32::from(multi))
     }
 
-    /// The number of levels before `#`, and a bit for each that is `+`. Not for [`Shape::ANY`].
+    /// Returns the number of levels before `#`, and a bit mask of the `+` levels. Must not be called on
+    /// [`Shape::ANY`].
     fn levels(self) -> (usize, u32) {
         let marked = self.0 >> 1;
         let end = marked.ilog2();
@@ -69,8 +72,7 @@ impl From<Shape> for u32 {
 }
 
 impl FilterKey {
-    /// The key of a filter. Of a shared subscription the caller passes the filter behind the share name
-    /// ([`TopicFilter::inner`]).
+    /// Computes the key of `filter`. For a shared subscription, pass [`TopicFilter::inner`].
     #[must_use]
     pub fn new(tenant: u64, filter: &TopicFilter) -> FilterKey {
         let (mut levels, mut singles, mut multi, mut hash) = (0, 0, false, 0_u64);
@@ -89,7 +91,7 @@ impl FilterKey {
         FilterKey { tenant, shape: Shape::new(levels, singles, multi), hash }
     }
 
-    /// What stands for everything that a tenant publishes.
+    /// Returns the key that matches every topic of `tenant`.
     pub(crate) fn any(tenant: u64) -> FilterKey {
         FilterKey { tenant, shape: Shape::ANY, hash: 0 }
     }
@@ -100,25 +102,26 @@ impl HashedTopic {
         let mut hashed =
             HashedTopic { sums: [0; LEVELS_MAX + 1], levels: 0, is_reserved: topic.is_reserved() };
         let mut sum = 0_u64;
-        for (place, level) in topic.levels().take(LEVELS_MAX + 1).enumerate() {
-            hashed.levels = place + 1;
-            if let Some(next) = hashed.sums.get_mut(place + 1) {
-                sum = sum.wrapping_add(hash_level(place, level));
+        for (position, level) in topic.levels().take(LEVELS_MAX + 1).enumerate() {
+            hashed.levels = position + 1;
+            if let Some(next) = hashed.sums.get_mut(position + 1) {
+                sum = sum.wrapping_add(hash_level(position, level));
                 *next = sum;
             }
         }
         hashed
     }
 
-    /// [`FilterKey::hash`] of the one filter of this shape that matches the topic. `None`: no filter of this shape does.
+    /// Returns the [`FilterKey::hash`] of the only filter with this shape that matches the topic, or `None`
+    /// if no such filter exists.
     pub(crate) fn hash(&self, shape: Shape) -> Option<u64> {
         if shape == Shape::ANY {
             return Some(0);
         }
         let (levels, mut singles) = shape.levels();
         let fits = levels == self.levels || (shape.is_multi() && levels < self.levels);
-        let begins_wild = singles & 1 == 1 || levels == 0;
-        if !fits || (self.is_reserved && begins_wild) {
+        let starts_with_wildcard = singles & 1 == 1 || levels == 0;
+        if !fits || (self.is_reserved && starts_with_wildcard) {
             return None;
         }
         let mut hash = self.sums[levels];
@@ -131,18 +134,18 @@ impl HashedTopic {
     }
 }
 
-/// Depends on the place of the level, so that the sum over `a/b` differs from that over `b/a`.
-fn hash_level(place: usize, name: &[u8]) -> u64 {
-    SipHasher13::new_with_keys(0, place as u64).hash(name)
+/// The hash includes the position, so that `a/b` and `b/a` have different sums.
+fn hash_level(position: usize, name: &[u8]) -> u64 {
+    SipHasher13::new_with_keys(0, position as u64).hash(name)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Another version of a node must come to the same.
+    /// Nodes that run different releases must compute the same keys.
     #[test]
-    fn keys_stay_what_they_were() {
+    fn keys_match_their_test_vectors() {
         let key = |text: &str| {
             let key = FilterKey::new(1, &text.parse().expect("a filter"));
             (u32::from(key.shape), key.hash)
