@@ -1,8 +1,8 @@
-//! Rows: what a replicated domain reads, and what it writes.
+//! The key-value interface between a replicated state machine and its store.
 //!
-//! A domain owns no state. It is given a [`Reader`] of the rows and a command, and answers with [`Write`]s. The log of
-//! commands therefore gives the same rows on each replica. While a command is worked out, [`Pending`] holds what it has
-//! changed so far, so that it reads its own writes.
+//! The state machine's logic holds no state of its own. It takes a command and a [`Reader`] of the rows, and
+//! returns [`Write`]s, so the same log of commands produces the same rows on every replica. While a command
+//! is being applied, [`Pending`] buffers its changes so that it can read its own writes.
 
 mod codec;
 mod memory;
@@ -12,31 +12,32 @@ pub use codec::{decode, decode_row, encode};
 pub use memory::MemoryStore;
 pub use pending::Pending;
 
-/// Keys and values, in key order.
+/// Key-value pairs in key order.
 pub type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The rows of one consistent state.
+/// Read access to a consistent snapshot of the rows.
 pub trait Reader {
-    /// The row of a key.
+    /// Returns the value stored under `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError>;
 
-    /// The rows with `from <= key < to` in key order, at most `limit`.
+    /// Returns up to `limit` rows with `from <= key < to`, in key order.
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError>;
 }
 
-/// The store failed, or a row in it cannot be decoded. Not the fault of the one who asked.
+/// The store failed, or a row cannot be decoded. This is never the caller's fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("reading the store: {0}")]
 pub struct ReadError(pub String);
 
-/// One change of a row.
+/// A change to one row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Write {
-    /// Key and new value.
+    /// Sets a key to a value.
     Put(Vec<u8>, Vec<u8>),
-    /// Key.
+    /// Deletes a key.
     Delete(Vec<u8>),
-    /// Key of a row that was put once, and never will be again: that costs the store less. Any other row may come back after it.
+    /// Deletes a key that was written exactly once and will never be written again, which is cheaper for the
+    /// store. If the key was written more than once, an older value may reappear.
     DeleteOnce(Vec<u8>),
 }
 
@@ -48,7 +49,7 @@ impl Write {
     }
 }
 
-/// All keys that begin with a prefix: from, and to (exclusive).
+/// Returns the half-open range `(from, to)` of all keys that start with `prefix`.
 #[must_use]
 pub fn prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let mut to = prefix.clone();

@@ -1,23 +1,23 @@
-//! Rows in memory.
+//! An in-memory store.
 
 use std::collections::BTreeMap;
 
 use crate::{ReadError, Reader, Rows, Write};
 
-/// Rows in memory, for tests and simulation.
+/// An in-memory store for tests and simulations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemoryStore {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl MemoryStore {
-    /// Without rows.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> MemoryStore {
         MemoryStore::default()
     }
 
-    /// Carries out writes, in order.
+    /// Applies the writes in order.
     pub fn commit(&mut self, writes: &[Write]) {
         for write in writes {
             match write {
@@ -27,7 +27,7 @@ impl MemoryStore {
         }
     }
 
-    /// The rows in key order.
+    /// Iterates over the rows in key order.
     pub fn rows(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.rows.iter().map(|(key, value)| (key.as_slice(), value.as_slice()))
     }

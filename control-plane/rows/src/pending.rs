@@ -1,4 +1,4 @@
-//! Writes that lie over the rows until they are carried out.
+//! A write buffer that overlays a store.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use crate::{ReadError, Reader, Rows, Write};
 
-/// What was changed and is not written yet. In key order, so that equal changes give equal writes.
+/// Uncommitted writes. They are kept in key order, so that the same changes always produce the same writes.
 #[derive(Debug, Clone, Default)]
 pub struct Pending {
     rows: BTreeMap<Vec<u8>, Change>,
@@ -20,7 +20,7 @@ enum Change {
 }
 
 impl Change {
-    fn of(write: Write) -> (Vec<u8>, Change) {
+    fn from_write(write: Write) -> (Vec<u8>, Change) {
         match write {
             Write::Put(key, value) => (key, Change::Put(value)),
             Write::Delete(key) => (key, Change::Delete),
@@ -37,31 +37,31 @@ impl Change {
 }
 
 impl Pending {
-    /// Puts a row.
+    /// Sets a key to a value.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.rows.insert(key, Change::Put(value));
     }
 
-    /// Deletes a row.
+    /// Deletes a key.
     pub fn delete(&mut self, key: Vec<u8>) {
         self.rows.insert(key, Change::Delete);
     }
 
-    /// Deletes a row that was put once, and never will be again.
+    /// Deletes a key that was written exactly once. See [`Write::DeleteOnce`].
     pub fn delete_once(&mut self, key: Vec<u8>) {
         match self.rows.entry(key) {
             Entry::Vacant(entry) => _ = entry.insert(Change::DeleteOnce),
-            // It is not written yet, and never will be.
+            // The put has not reached the store, so dropping it is enough.
             Entry::Occupied(entry) if matches!(entry.get(), Change::Put(_)) => _ = entry.remove(),
             Entry::Occupied(_) => {}
         }
     }
 
-    /// Adds writes, in order.
+    /// Adds the writes in order.
     pub fn extend(&mut self, writes: Vec<Write>) {
         if self.rows.is_empty() && writes.is_sorted_by(|one, next| one.key() < next.key()) {
-            // Nothing has to be looked up.
-            self.rows = writes.into_iter().map(Change::of).collect();
+            // Fast path: sorted, distinct keys can be bulk-loaded without lookups.
+            self.rows = writes.into_iter().map(Change::from_write).collect();
             return;
         }
         for write in writes {
@@ -73,39 +73,33 @@ impl Pending {
         }
     }
 
-    /// The row of a key, as it will be.
+    /// Returns the value of `key` as if the pending writes had been applied to `store`.
     ///
     /// # Errors
-    /// That of `beneath`.
-    pub fn get(&self, key: &[u8], beneath: &dyn Reader) -> Result<Option<Vec<u8>>, ReadError> {
+    /// Fails if reading from `store` fails.
+    pub fn get(&self, key: &[u8], store: &dyn Reader) -> Result<Option<Vec<u8>>, ReadError> {
         match self.rows.get(key) {
             Some(change) => Ok(change.value().cloned()),
-            None => beneath.get(key),
+            None => store.get(key),
         }
     }
 
-    /// The rows `from..to`, as they will be, at most `limit`.
+    /// Returns up to `limit` rows in `from..to` as if the pending writes had been applied to `store`.
     ///
     /// # Errors
-    /// That of `beneath`.
-    pub fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        limit: usize,
-        beneath: &dyn Reader,
-    ) -> Result<Rows, ReadError> {
+    /// Fails if reading from `store` fails.
+    pub fn scan(&self, from: &[u8], to: &[u8], limit: usize, store: &dyn Reader) -> Result<Rows, ReadError> {
         if from >= to {
             return Ok(Vec::new());
         }
         let changes = self.rows.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)));
-        // Each change hides at most one row, so that as many more are enough.
-        let written = beneath.scan(from, to, limit.saturating_add(changes.clone().count()))?;
+        // Each change hides at most one stored row, so one extra row per change is enough.
+        let stored = store.scan(from, to, limit.saturating_add(changes.clone().count()))?;
         let mut changes = changes.peekable();
         if changes.peek().is_none() {
-            return Ok(written);
+            return Ok(stored);
         }
-        let mut rows: BTreeMap<_, _> = written.into_iter().collect();
+        let mut rows: BTreeMap<_, _> = stored.into_iter().collect();
         for (key, change) in changes {
             match change.value() {
                 Some(value) => rows.insert(key.clone(), value.clone()),
@@ -115,7 +109,7 @@ impl Pending {
         Ok(rows.into_iter().take(limit).collect())
     }
 
-    /// The writes, in key order.
+    /// Returns the writes in key order.
     pub fn into_writes(self) -> impl Iterator<Item = Write> {
         self.rows.into_iter().map(|(key, change)| match change {
             Change::Put(value) => Write::Put(key, value),
@@ -137,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_rows_lie_over_the_written_ones() {
+    fn pending_writes_overlay_stored_rows() {
         let mut store = MemoryStore::new();
         store.commit(&["b", "c", "d", "e"].map(put));
         let mut pending = Pending::default();
@@ -165,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_comes_and_goes_is_never_written() {
+    fn delete_once_cancels_a_pending_put() {
         let mut pending = Pending::default();
         pending.extend(vec![
             put("a"),
@@ -178,9 +172,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever reads through the pending writes sees what is there once they are carried out.
+        /// A read through the buffer returns the same result as a read after the commit.
         #[test]
-        fn what_is_read_is_what_will_be(
+        fn buffered_reads_match_reads_after_commit(
             before in prop::collection::btree_set(0_u8..12, 0..12),
             changes in prop::collection::vec((0_u8..12, any::<bool>()), 0..12),
             (from, to, limit) in (0_u8..13, 0_u8..13, 0_usize..13),
