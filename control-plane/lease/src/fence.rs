@@ -1,92 +1,95 @@
-//! Where each node stands towards a revision.
+//! Fence evaluation: whether each node has confirmed a revision or has provably stopped serving.
 use revoq_credentials::StaleGrace;
 
-use crate::leases::{Leases, Node};
+use crate::leases::{Leases, TrackedNode};
 use crate::{Cut, Moment};
 
-/// Where a node stands towards a revision.
+/// The status of one node in the fence of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Neither acknowledged nor expired.
+    /// The node has not acknowledged the revision and may still be serving.
     Waiting {
-        /// When this changes by itself.
+        /// When the wait ends if no acknowledgement arrives.
         until: Moment,
     },
-    /// Its gates for the revision are shut.
+    /// The node has acknowledged the revision and shut the affected gates.
     Confirmed,
-    /// It serves nobody whom the revision denies: its lease and its grace ran out.
+    /// The node's lease and grace period have expired, so it serves no client that the revision denies.
     Fenced {
-        /// When they did; absent where it had none.
+        /// When they expired, or `None` if the node had no lease.
         since: Option<Moment>,
     },
-    /// Its lease ran out, but no grace bounds it.
+    /// The node's lease has expired, but its grace period is unbounded, so it may still be serving.
     Unconfirmed {
-        /// When its lease did.
+        /// When the lease expired.
         since: Moment,
     },
 }
 
-/// One node's line of a fence.
+/// One node's entry in a fence report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStanding {
-    /// Which node.
+    /// The node id.
     pub node: u64,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Where it stands.
+    /// The node's status in the fence.
     pub standing: Standing,
-    /// What the revision cut there.
+    /// The sessions that the revision cut on this node, if any.
     pub cut: Option<Cut>,
-    /// When its ack came.
+    /// When the node's acknowledgement arrived.
     pub received: Option<Moment>,
 }
 
-/// What a fence still waits for.
+/// The nodes that a fence is still waiting for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Waiting {
-    /// So many nodes.
+    /// The number of such nodes.
     pub nodes: usize,
-    /// The first of them changes by itself then.
+    /// The earliest time at which the wait for one of them ends without an acknowledgement.
     pub next: Option<Moment>,
 }
 
 impl Leases {
-    /// Where each known node stands towards a fence.
+    /// Returns the status of every known node in the fence of `revision`.
     ///
-    /// `revision` is the one asked for; `target` is the last revision up to it that has an event, whose ack
-    /// suffices.
+    /// `target` is the last revision up to `revision` that produced an event. An acknowledgement of `target`
+    /// is sufficient.
     pub fn fence(&self, now: Moment, target: u64, revision: u64) -> Vec<NodeStanding> {
-        let line = |(&node, known): (&u64, &Node)| NodeStanding {
+        let entry = |(&node, known): (&u64, &TrackedNode)| NodeStanding {
             node,
             name: known.name.clone(),
             standing: self.standing(known, target, now),
             cut: known.incarnations.iter().find_map(|process| process.cut(revision)),
             received: known.incarnations.iter().filter_map(|process| process.received(target)).min(),
         };
-        self.nodes.iter().map(line).collect()
+        self.nodes.iter().map(entry).collect()
     }
 
-    /// What the fence of `target` still waits for: nothing, when it is complete.
+    /// Returns the nodes that the fence of `target` is waiting for. There are none once the fence is
+    /// complete.
     pub fn waiting(&self, now: Moment, target: u64) -> Waiting {
         let mut waiting = Waiting::default();
-        for until in self.nodes.values().filter_map(|node| self.waits(node, now, target)) {
+        for until in self.nodes.values().filter_map(|node| self.wait_deadline(node, now, target)) {
             waiting.nodes += 1;
             waiting.next = Some(waiting.next.map_or(until, |next: Moment| next.min(until)));
         }
         waiting
     }
 
-    /// Every known node.
+    /// Iterates over the ids of all known nodes.
     pub fn known(&self) -> impl Iterator<Item = u64> + '_ {
         self.nodes.keys().copied()
     }
 
-    /// Whether the fence of `target` waits for any of these nodes: then the last of them is one, and this is when that
-    /// changes by itself. Those that are not waited for are taken from the end. With a thousand nodes and an ack from
-    /// each, a fence that looks at one of them at a time looks at each once, and not at a million.
+    /// Pops nodes from the end of `nodes` until it finds one that the fence of `target` is waiting for, and
+    /// returns when that wait ends. Returns `None` if `nodes` becomes empty.
+    ///
+    /// Calling this on every acknowledgement takes linear time overall. Rechecking all nodes each time would
+    /// take a million checks for a thousand nodes.
     pub fn waits_for_one(&self, now: Moment, target: u64, nodes: &mut Vec<u64>) -> Option<Moment> {
         while let Some(node) = nodes.last() {
-            let until = self.nodes.get(node).and_then(|node| self.waits(node, now, target));
+            let until = self.nodes.get(node).and_then(|node| self.wait_deadline(node, now, target));
             if until.is_some() {
                 return until;
             }
@@ -95,18 +98,18 @@ impl Leases {
         None
     }
 
-    fn waits(&self, node: &Node, now: Moment, target: u64) -> Option<Moment> {
+    fn wait_deadline(&self, node: &TrackedNode, now: Moment, target: u64) -> Option<Moment> {
         match self.standing(node, target, now) {
             Standing::Waiting { until } => Some(until),
             Standing::Confirmed | Standing::Fenced { .. } | Standing::Unconfirmed { .. } => None,
         }
     }
 
-    pub(crate) fn standing(&self, node: &Node, target: u64, now: Moment) -> Standing {
+    pub(crate) fn standing(&self, node: &TrackedNode, target: u64, now: Moment) -> Standing {
         let mut waiting = None;
         let mut unconfirmed = None;
         let mut fenced = None;
-        for (lease_end, grace) in self.holds(node, target, now) {
+        for (lease_end, grace) in self.blocking_leases(node, target, now) {
             let (end, state) = match grace {
                 StaleGrace::Bounded(grace) => (lease_end + with_drift(grace), &mut fenced),
                 StaleGrace::Never => (lease_end, &mut unconfirmed),
@@ -123,9 +126,14 @@ impl Leases {
         }
     }
 
-    /// Each lease under which a process of `node` may serve with a view that lacks `target`: its end, and the
-    /// grace that follows.
-    fn holds(&self, node: &Node, target: u64, now: Moment) -> impl Iterator<Item = (Moment, StaleGrace)> {
+    /// Returns the expiry and grace period of each lease under which a process of `node` may serve with a
+    /// view older than `target`.
+    fn blocking_leases(
+        &self,
+        node: &TrackedNode,
+        target: u64,
+        now: Moment,
+    ) -> impl Iterator<Item = (Moment, StaleGrace)> {
         let presumed =
             self.presumed_lease_end(now, node).map(|end| (end, self.terms.grace(now, node.joined)));
         let processes = node.incarnations.iter().flat_map(move |process| {
@@ -136,7 +144,7 @@ impl Leases {
     }
 }
 
-/// The constant part of the margin is in the lease's end.
+/// Adds only the drift allowance, because the lease expiry already includes the fixed margin.
 fn with_drift(grace: std::time::Duration) -> std::time::Duration {
     grace.saturating_add(grace / crate::DRIFT_PART)
 }

@@ -1,23 +1,23 @@
-//! How long the view may be used: the lease, checked where packets are handled and not only by a timer.
+//! The broker's side of the lease. It is checked on the packet path, not only by a timer.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use revoq_credentials::{Millis, StaleGrace};
 
-/// The wall clock may be set back this far against the boot clock between two grants, milliseconds.
-const WALL_BACK_MAX: u64 = 1000;
+/// How far the wall clock may step back relative to the boot clock between two grants, in milliseconds.
+const WALL_STEP_BACK_MAX_MS: u64 = 1000;
 
 /// One reading of a broker's two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// `CLOCK_BOOTTIME`, milliseconds: monotonic, and running while the machine is suspended.
+    /// `CLOCK_BOOTTIME` in milliseconds. It is monotonic and advances while the machine is suspended.
     pub boot: u64,
-    /// Milliseconds since the Unix epoch: only to compare with notAfter, and to see that the machine was paused.
+    /// Milliseconds since the Unix epoch. Used only to check notAfter and to detect pauses.
     pub wall: u64,
 }
 
 impl Now {
-    /// For verdicts.
+    /// Returns the wall-clock time, for credential verdicts.
     #[must_use]
     #[inline]
     pub fn millis(self) -> Millis {
@@ -25,58 +25,59 @@ impl Now {
     }
 }
 
-/// What the lease permits at a moment.
+/// The state of a broker's lease, which determines what the broker may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permitted {
-    /// No grant yet: there is no view to decide by.
+    /// No lease has been granted yet, so there is no usable view.
     Never,
-    /// The lease runs.
+    /// The lease is valid.
     Fresh,
-    /// The lease ran out; the grace runs.
+    /// The lease has expired, but the grace period has not.
     Stale,
-    /// The grace ran out: nothing may pass any gate.
+    /// The grace period has expired. No packet may pass any gate.
     Lapsed,
 }
 
-/// The deadline of the lease, in atomics that the packet path reads.
+/// A broker's lease expiry, stored in atomics so that the packet path can read it.
 ///
-/// A grant makes the view fresh until the moment *before its request was sent* plus the lease, on each of the two clocks:
-/// it is over when one of them says so. A machine that was paused finds its wall clock ahead of where the boot clock says
-/// it should be, and however little that is, it has passed: the leader counts on with no more than its margin for clocks
-/// that run apart. NTP slews both clocks alike, and a wall clock that is set forward only costs some of the lease until
-/// the next grant.
+/// A grant keeps the view fresh for the lease duration, measured from *just before the renewal was sent*. The
+/// expiry is tracked on both clocks, and the lease ends as soon as either one reaches it. After a pause, the
+/// wall clock is ahead of the boot clock. Even a small difference must count as elapsed time, because the
+/// leader's margin covers only clock drift. NTP slews both clocks equally, and a wall clock that jumps
+/// forward only shortens the current lease.
 ///
-/// It cannot see a pause after which both clocks go on from where they stood. Then the view may be used for what lease and
-/// grace had left, until a message of the control plane shows the pause ([`Pauses`](crate::Pauses)): from then on it is
-/// stale, until a lease is granted that was asked for after that.
+/// This type cannot detect a pause after which both clocks continue from where they stopped. The view then
+/// remains usable for the rest of the lease and grace period, or until a control plane message reveals the
+/// pause (see [`Pauses`](crate::Pauses)). From then on the view is stale until a later renewal is granted.
 #[derive(Debug, Default)]
 pub struct Freshness {
-    /// On the boot clock, milliseconds. Zero: never granted.
+    /// Expiry on the boot clock in milliseconds, or zero before the first grant.
     until: AtomicU64,
-    /// On the wall clock, milliseconds; stored after `until` and read before it, so that it is never of a later grant.
+    /// Expiry on the wall clock in milliseconds. It is stored after `until` and loaded before it, so a reader
+    /// never sees it from a later grant than `until`.
     until_wall: AtomicU64,
-    /// `u64::MAX`: sessions live on however old the view is.
+    /// The grace period in milliseconds. `u64::MAX` means that sessions continue however stale the view is.
     grace: AtomicU64,
-    /// Since the last grant the clocks stood still.
-    is_doubted: AtomicBool,
+    /// Whether a pause has been detected since the last grant.
+    pause_detected: AtomicBool,
 }
 
 impl Freshness {
-    /// The control plane answered a renewal that was sent at `sent`. Grants come in the order of their renewals; the last
-    /// one counts.
+    /// Records a grant for the renewal sent at `sent`. Grants must be recorded in the order of their
+    /// renewals, because each replaces the previous one.
     pub fn grant(&self, sent: Now, lease_ms: u64) {
         self.until.store(sent.boot.saturating_add(lease_ms).max(1), Ordering::Release);
         self.until_wall.store(sent.wall.saturating_add(lease_ms), Ordering::Release);
-        self.is_doubted.store(false, Ordering::Release);
+        self.pause_detected.store(false, Ordering::Release);
     }
 
-    /// The machine was paused, and its clocks do not show it: the view is stale until the next [`grant`](Freshness::grant),
-    /// which must answer a renewal that is sent after this.
+    /// Marks the view as stale after a pause that the local clocks missed. It stays stale until the next
+    /// [`grant`](Freshness::grant), which must be for a renewal sent after this call.
     pub fn doubt(&self) {
-        self.is_doubted.store(true, Ordering::Release);
+        self.pause_detected.store(true, Ordering::Release);
     }
 
-    /// The setting `stale_grace` in force.
+    /// Sets the grace period from the current `stale_grace` setting.
     pub fn set_grace(&self, grace: StaleGrace) {
         let grace = match grace {
             StaleGrace::Bounded(duration) => u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
@@ -85,7 +86,7 @@ impl Freshness {
         self.grace.store(grace, Ordering::Release);
     }
 
-    /// What is permitted at `now`.
+    /// Returns the state of the lease at `now`.
     #[inline]
     pub fn permitted(&self, now: Now) -> Permitted {
         let until_wall = self.until_wall.load(Ordering::Acquire);
@@ -94,16 +95,17 @@ impl Freshness {
             return Permitted::Never;
         }
         if now.boot < until && now.wall < until_wall {
-            // A wall clock that went backwards says nothing about elapsed time, but something about the machine.
+            // A wall clock that stepped back does not tell how much time has passed, but it makes the
+            // machine's clocks suspect.
             let back = (until_wall - now.wall).saturating_sub(until - now.boot);
-            let is_stale = back > WALL_BACK_MAX || self.is_doubted.load(Ordering::Acquire);
+            let is_stale = back > WALL_STEP_BACK_MAX_MS || self.pause_detected.load(Ordering::Acquire);
             return if is_stale { Permitted::Stale } else { Permitted::Fresh };
         }
-        let over = now.boot.saturating_sub(until).max(now.wall.saturating_sub(until_wall));
-        if over < self.grace.load(Ordering::Acquire) { Permitted::Stale } else { Permitted::Lapsed }
+        let overdue = now.boot.saturating_sub(until).max(now.wall.saturating_sub(until_wall));
+        if overdue < self.grace.load(Ordering::Acquire) { Permitted::Stale } else { Permitted::Lapsed }
     }
 
-    /// Milliseconds of lease that are left, for the metrics.
+    /// Returns the remaining lease in milliseconds, for metrics.
     pub fn left(&self, now: Now) -> u64 {
         self.until.load(Ordering::Acquire).saturating_sub(now.boot)
     }
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lease_then_the_grace_run_out() {
+    fn the_lease_expires_and_then_the_grace_period() {
         let freshness = granted(StaleGrace::Bounded(Duration::from_secs(60)));
         assert_eq!(freshness.permitted(later(4999)), Permitted::Fresh);
         assert_eq!(freshness.permitted(later(5000)), Permitted::Stale);
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn grace_may_be_nothing_or_unbounded() {
+    fn grace_may_be_zero_or_unbounded() {
         assert_eq!(granted(StaleGrace::Bounded(Duration::ZERO)).permitted(later(5000)), Permitted::Lapsed);
         assert_eq!(granted(StaleGrace::Never).permitted(later(u64::MAX / 4)), Permitted::Stale);
     }
@@ -158,7 +160,7 @@ mod tests {
         assert_eq!(freshness.permitted(resumed(4_900)), Permitted::Stale);
         assert_eq!(freshness.permitted(resumed(10_000)), Permitted::Stale);
         assert_eq!(freshness.permitted(resumed(70_000)), Permitted::Lapsed);
-        // The grant of a renewal sent before the pause does not help; one sent after it does.
+        // Only a grant for a renewal sent after the pause makes the view fresh again.
         freshness.grant(later(50), 5000);
         assert_eq!(freshness.permitted(resumed(10_000)), Permitted::Stale);
         freshness.grant(resumed(10_000), 5000);
@@ -175,9 +177,9 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_counts_for_the_grant_before_it_after_the_next_one_too() {
+    fn a_shorter_lease_after_a_pause_expires_on_time() {
         let freshness = granted(StaleGrace::Bounded(Duration::ZERO));
-        // Stopped for two seconds; then a shorter lease, of one second.
+        // The machine pauses for two seconds, then gets a shorter lease of one second.
         let resumed = |ms| Now { boot: START.boot + ms - 2_000, wall: START.wall + ms };
         freshness.grant(resumed(3_000), 1_000);
         assert_eq!(freshness.permitted(resumed(3_999)), Permitted::Fresh);
@@ -185,11 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_that_the_clocks_do_not_show_is_stale_until_the_next_grant() {
+    fn a_detected_pause_makes_the_view_stale_until_the_next_grant() {
         let freshness = Freshness::default();
         freshness.doubt();
         assert_eq!(freshness.permitted(START), Permitted::Never);
-        // Also without a grace: that a replica's clock was set forward must not end every session.
+        // The view is stale, not lapsed, even with zero grace: a replica clock that jumps forward must not
+        // end every session.
         let freshness = granted(StaleGrace::Bounded(Duration::ZERO));
         freshness.doubt();
         assert_eq!(freshness.permitted(later(4_999)), Permitted::Stale);

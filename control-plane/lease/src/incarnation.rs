@@ -1,20 +1,22 @@
-//! What the leader knows of one process of a broker node.
+//! The leader's state for one incarnation (one process) of a broker node.
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::{Moment, with_margin};
 
-/// Grants at different revisions of one process without an ack in between. One that has so many does not keep
-/// up: its renewals are refused until it acknowledges.
-const HOLDS_MAX: usize = 16;
+/// Maximum number of grants at distinct unacknowledged revisions per process. A process that reaches it is
+/// lagging, and its renewals are rejected until it acknowledges.
+const LEASES_MAX: usize = 16;
 
-/// Renewals of one process that wait for a proof. A broker has at most two unanswered.
-const UNPROVEN_MAX: usize = 4;
+/// Maximum number of renewals per process that await a leadership proof. A broker has at most two
+/// outstanding.
+const PENDING_MAX: usize = 4;
 
-/// Acks of one process that are remembered, and as many of those that cut something, for what fences print.
-const RECORDS_MAX: usize = 64;
+/// Number of recent acknowledgements kept per process for fence reports. As many again are kept of those that
+/// cut sessions.
+const ACKS_MAX: usize = 64;
 
-/// Drawn by each broker process at its start.
+/// A random id that each broker process generates at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IncarnationId(pub [u8; 16]);
 
@@ -26,49 +28,49 @@ impl TryFrom<&[u8]> for IncarnationId {
     }
 }
 
-/// What a revision cut at a broker.
+/// The sessions that one revision cut on one broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
-    /// Which revision.
+    /// The revision that caused the cut.
     pub revision: u64,
-    /// How many sessions.
+    /// The number of sessions cut.
     pub sessions: u64,
-    /// From the receipt of the event to the last gate shut.
+    /// The time from receiving the event to shutting the last gate.
     pub gate: Duration,
 }
 
-/// A time in which the process may serve with a view that lacks revisions after `commit`.
+/// A lease under which the process may serve with a view that lacks the revisions after `commit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Hold {
-    /// The grant reaches the process only after every event up to here.
+pub(crate) struct GrantedLease {
+    /// The process receives the grant only after all events up to this revision.
     pub(crate) commit: u64,
-    /// The end of the lease on our clock, margin included. The stale grace comes on top.
+    /// Lease expiry on the leader's clock, including the margin but not the stale grace period.
     pub(crate) lease_end: Moment,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Unproven {
+struct PendingRenewal {
     sequence: u64,
-    receipt: Moment,
+    received: Moment,
     lease: Duration,
-    /// The proof will be at this revision or a later one.
+    /// A lower bound for the commit index of the proof.
     floor: u64,
 }
 
-/// What a renewal is.
+/// The result of [`Incarnation::renew`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Receipt {
-    /// It is to be proven.
+pub(crate) enum RenewOutcome {
+    /// The renewal was accepted and needs a leadership proof.
     New,
-    /// It waits for its proof already.
+    /// The same renewal is already waiting for a proof.
     Repeated,
-    /// There are too many.
+    /// The process has too many renewals or leases.
     Refused,
 }
 
-/// An ack. There are many, and few cut anything.
+/// A received acknowledgement. Cuts are stored separately, because few acknowledgements have any.
 #[derive(Clone, Copy, Debug)]
-struct Record {
+struct AckRecord {
     revision: u64,
     received: Moment,
 }
@@ -77,18 +79,19 @@ struct Record {
 #[derive(Clone, Debug)]
 pub(crate) struct Incarnation {
     pub(crate) id: IncarnationId,
-    /// Its view stands here or later, and its gates for all up to here are shut.
+    /// The process has applied and enforced all revisions up to this one.
     pub(crate) acknowledged: u64,
-    /// A revision that was not committed yet when the process was alive already. An ack of a later one
-    /// by another process of the node shows that this one is gone.
+    /// The commit index of the first grant to this process, which was therefore alive before any later
+    /// revision was committed. If another process of the node acknowledges a later revision, this one has
+    /// exited.
     pub(crate) registered: Option<u64>,
-    /// It said farewell: it serves nobody, and never will.
+    /// The process has sent a farewell and will never serve again.
     pub(crate) ended: bool,
     pub(crate) sessions: u64,
-    holds: VecDeque<Hold>,
-    unproven: VecDeque<Unproven>,
-    records: VecDeque<Record>,
-    /// The cuts of each ack that had any.
+    leases: VecDeque<GrantedLease>,
+    pending: VecDeque<PendingRenewal>,
+    acks: VecDeque<AckRecord>,
+    /// The cuts of each recent acknowledgement that had any.
     cuts: VecDeque<Vec<Cut>>,
 }
 
@@ -100,58 +103,60 @@ impl Incarnation {
             registered: None,
             ended: false,
             sessions: 0,
-            holds: VecDeque::new(),
-            unproven: VecDeque::new(),
-            records: VecDeque::new(),
+            leases: VecDeque::new(),
+            pending: VecDeque::new(),
+            acks: VecDeque::new(),
             cuts: VecDeque::new(),
         }
     }
 
-    /// A `Renew` was received. It counts from now on, because from now on a grant may be on its way; whether
-    /// one is, and from which revision, `floor` or a later one, the proof will say.
-    pub(crate) fn renew(&mut self, now: Moment, sequence: u64, lease: Duration, floor: u64) -> Receipt {
-        if self.unproven.iter().any(|waiting| waiting.sequence == sequence) {
-            return Receipt::Repeated;
+    /// Records a `Renew`. It counts as a lease immediately, because a grant may be in flight from now on.
+    ///
+    /// The leadership proof later decides whether it is granted, and at which commit index (`floor` or
+    /// later).
+    pub(crate) fn renew(&mut self, now: Moment, sequence: u64, lease: Duration, floor: u64) -> RenewOutcome {
+        if self.pending.iter().any(|waiting| waiting.sequence == sequence) {
+            return RenewOutcome::Repeated;
         }
-        if self.unproven.len() == UNPROVEN_MAX || self.holds.len() + self.unproven.len() >= HOLDS_MAX {
-            return Receipt::Refused;
+        if self.pending.len() == PENDING_MAX || self.leases.len() + self.pending.len() >= LEASES_MAX {
+            return RenewOutcome::Refused;
         }
-        self.unproven.push_back(Unproven { sequence, receipt: now, lease, floor });
-        Receipt::New
+        self.pending.push_back(PendingRenewal { sequence, received: now, lease, floor });
+        RenewOutcome::New
     }
 
-    /// The leadership was proven after that `Renew`, at `commit`. The lease to grant.
+    /// Grants a pending renewal after a leadership proof at `commit`, and returns the lease duration.
     pub(crate) fn grant(&mut self, sequence: u64, commit: u64) -> Option<Duration> {
-        let renewal = self.take(sequence)?;
+        let renewal = self.take_pending(sequence)?;
         self.registered.get_or_insert(commit);
-        self.hold(Hold { commit, lease_end: renewal.receipt + with_margin(renewal.lease) });
+        self.add_lease(GrantedLease { commit, lease_end: renewal.received + with_margin(renewal.lease) });
         Some(renewal.lease)
     }
 
-    /// No grant will be given for that `Renew`.
+    /// Discards a pending renewal that will not be granted.
     pub(crate) fn drop_renewal(&mut self, sequence: u64) {
-        self.take(sequence);
+        self.take_pending(sequence);
     }
 
-    fn take(&mut self, sequence: u64) -> Option<Unproven> {
-        let at = self.unproven.iter().position(|waiting| waiting.sequence == sequence)?;
-        self.unproven.remove(at)
+    fn take_pending(&mut self, sequence: u64) -> Option<PendingRenewal> {
+        let at = self.pending.iter().position(|waiting| waiting.sequence == sequence)?;
+        self.pending.remove(at)
     }
 
-    /// Adds a hold; `holds` stays ordered by revision, one each.
-    pub(crate) fn hold(&mut self, hold: Hold) {
-        let at = self.holds.partition_point(|other| other.commit < hold.commit);
-        match self.holds.get_mut(at).filter(|other| other.commit == hold.commit) {
-            Some(same) => same.lease_end = same.lease_end.max(hold.lease_end),
-            None => self.holds.insert(at, hold),
+    /// Adds a lease, keeping `leases` sorted by commit index with one entry per index.
+    pub(crate) fn add_lease(&mut self, lease: GrantedLease) {
+        let at = self.leases.partition_point(|other| other.commit < lease.commit);
+        match self.leases.get_mut(at).filter(|other| other.commit == lease.commit) {
+            Some(same) => same.lease_end = same.lease_end.max(lease.lease_end),
+            None => self.leases.insert(at, lease),
         }
         self.merge_acknowledged();
     }
 
-    /// Its gates for `revision` are shut.
+    /// Records that the process has enforced `revision`.
     pub(crate) fn acknowledge(&mut self, now: Moment, revision: u64, cuts: Vec<Cut>) {
         if revision > self.acknowledged || !cuts.is_empty() {
-            push_bounded(&mut self.records, Record { revision, received: now });
+            push_bounded(&mut self.acks, AckRecord { revision, received: now });
         }
         if !cuts.is_empty() {
             push_bounded(&mut self.cuts, cuts);
@@ -162,51 +167,52 @@ impl Incarnation {
         }
     }
 
-    /// Holds up to the acknowledged revision all block the same fences: those beyond that revision.
+    /// Merges the leases up to the acknowledged revision. They all block the same fences: those of later
+    /// revisions.
     fn merge_acknowledged(&mut self) {
         let acknowledged = self.acknowledged;
-        let mut merged: Option<Hold> = None;
-        while let Some(hold) = self.holds.front().copied().filter(|hold| hold.commit <= acknowledged) {
-            self.holds.pop_front();
-            let lease_end = merged.map_or(hold.lease_end, |other| other.lease_end.max(hold.lease_end));
-            merged = Some(Hold { commit: acknowledged, lease_end });
+        let mut merged: Option<GrantedLease> = None;
+        while let Some(lease) = self.leases.front().copied().filter(|lease| lease.commit <= acknowledged) {
+            self.leases.pop_front();
+            let lease_end = merged.map_or(lease.lease_end, |other| other.lease_end.max(lease.lease_end));
+            merged = Some(GrantedLease { commit: acknowledged, lease_end });
         }
-        if let Some(hold) = merged {
-            self.holds.push_front(hold);
+        if let Some(lease) = merged {
+            self.leases.push_front(lease);
         }
     }
 
-    /// The process serves nobody any more, by its own word.
+    /// Records the farewell of the process, which ends all its leases.
     pub(crate) fn end(&mut self) {
         self.ended = true;
         self.sessions = 0;
-        self.holds.clear();
-        self.unproven.clear();
+        self.leases.clear();
+        self.pending.clear();
     }
 
-    /// Ends of the leases under which it may serve with a view that lacks `target`.
+    /// Returns the expiry of each lease under which the process may serve with a view older than `target`.
     pub(crate) fn lease_ends(&self, target: u64) -> impl Iterator<Item = Moment> + '_ {
         let lacks = self.acknowledged < target;
-        let holds = self.holds.iter().filter(move |hold| lacks && hold.commit < target);
-        let unproven = self.unproven.iter().filter(move |renewal| lacks && renewal.floor < target);
-        holds
-            .map(|hold| hold.lease_end)
-            .chain(unproven.map(|renewal| renewal.receipt + with_margin(renewal.lease)))
+        let leases = self.leases.iter().filter(move |lease| lacks && lease.commit < target);
+        let pending = self.pending.iter().filter(move |renewal| lacks && renewal.floor < target);
+        leases
+            .map(|lease| lease.lease_end)
+            .chain(pending.map(|renewal| renewal.received + with_margin(renewal.lease)))
     }
 
-    /// When the ack that covers `target` came.
+    /// Returns when the first acknowledgement that covers `target` arrived.
     pub(crate) fn received(&self, target: u64) -> Option<Moment> {
-        self.records.iter().find(|record| record.revision >= target).map(|record| record.received)
+        self.acks.iter().find(|record| record.revision >= target).map(|record| record.received)
     }
 
-    /// What `revision` cut.
+    /// Returns the sessions that `revision` cut.
     pub(crate) fn cut(&self, revision: u64) -> Option<Cut> {
         self.cuts.iter().flatten().find(|cut| cut.revision == revision).copied()
     }
 }
 
 fn push_bounded<T>(recent: &mut VecDeque<T>, next: T) {
-    if recent.len() == RECORDS_MAX {
+    if recent.len() == ACKS_MAX {
         recent.pop_front();
     }
     recent.push_back(next);

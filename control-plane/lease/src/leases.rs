@@ -1,117 +1,121 @@
-//! The leader's account of the leases.
+//! Lease tracking on the leader.
 use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_credentials::StaleGrace;
 
-use crate::incarnation::{Hold, Incarnation, Receipt};
+use crate::incarnation::{GrantedLease, Incarnation, RenewOutcome};
 use crate::messages::{Acknowledgement, Granted, NodeRow, Proof, Renewal};
 use crate::terms::TermsHistory;
 use crate::{IncarnationId, Moment, Standing, Terms, with_margin};
 
-/// Processes of one node that are told apart. A new one is refused while so many may still be serving.
+/// Maximum number of processes tracked per node. A new process is rejected while this many may still be
+/// serving.
 const INCARNATIONS_MAX: usize = 8;
 
-/// Renewals that one proof of leadership serves.
+/// The renewals that one leadership proof covers.
 #[derive(Debug)]
 pub struct Batch {
     pub(crate) term: u64,
     renewals: Vec<Renewal>,
 }
 
-/// Why a renewal is not taken.
+/// The reason why a renewal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// This replica does not lead.
+    /// This replica is not the leader.
     #[error("not the leader")]
     NotLeading,
     /// The node has no row: it was removed, or never joined.
     #[error("node {0} is not a broker node of this cluster")]
     Unknown(u64),
-    /// It said farewell.
+    /// The process has already sent a farewell.
     #[error("this process of node {0} said farewell")]
     Ended(u64),
-    /// More renewals of one process, or more processes of one node, than are accounted for.
+    /// The process has too many renewals, or the node has too many processes.
     #[error("node {0} has too many renewals or processes in flight")]
     TooMany(u64),
 }
 
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct TrackedNode {
     pub(crate) name: String,
-    /// As in its row.
+    /// See [`NodeRow::joined`].
     pub(crate) joined: u64,
-    /// An earlier leader may have granted it a lease, to a process and from a revision that we do not know.
+    /// A previous leader may have granted the node a lease, to an unknown process and at an unknown revision.
     pub(crate) presumed: bool,
-    /// Its row is gone; it is remembered as long as it may serve.
-    removed: Option<Removed>,
-    /// When this leader first knew of it.
+    /// Set once the node's row is deleted. The node is tracked for as long as it may still be serving.
+    removed: Option<Removal>,
+    /// When this leader first learned of the node.
     pub(crate) since: Moment,
     pub(crate) incarnations: Vec<Incarnation>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Removed {
+struct Removal {
     revision: u64,
-    /// When this replica saw it.
+    /// When this replica saw the removal.
     at: Moment,
 }
 
 #[derive(Debug)]
-struct Leading {
+struct LeaderState {
     term: u64,
     elected: Moment,
-    /// The commit index at the first proof: at or after the first entry of the term.
+    /// The commit index of the first proof, which is at or after the first entry of the term.
     floor: Option<u64>,
-    /// The commit index at the last proof.
+    /// The commit index of the latest proof.
     proven: u64,
-    /// The rows have been read at `floor` or later. Nodes that appear afterwards joined under this leader.
+    /// The node rows have been read at `floor` or later, so any node that appears later joined under this
+    /// leader.
     settled: bool,
     batch: Vec<Renewal>,
 }
 
-/// The leases of all broker nodes, as the leader counts them, and what fences learn from them.
+/// The leader's record of all broker leases, from which fences are evaluated.
 ///
-/// Inputs: [`elected`](Leases::elected), [`deposed`](Leases::deposed), [`rows`](Leases::rows),
-/// [`set_terms`](Leases::set_terms), [`renew`](Leases::renew), [`acknowledge`](Leases::acknowledge). For
-/// renewals: [`begin_proof`](Leases::begin_proof), then a proof of leadership by quorum that *began* after it,
-/// then [`proved`](Leases::proved) or [`failed`](Leases::failed). Questions: [`fence`](Leases::fence),
-/// [`waiting`](Leases::waiting), [`covers`](Leases::covers).
+/// - Inputs: [`elected`](Leases::elected), [`deposed`](Leases::deposed), [`rows`](Leases::rows),
+///   [`set_terms`](Leases::set_terms), [`renew`](Leases::renew) and [`acknowledge`](Leases::acknowledge).
+/// - To grant renewals, call [`begin_proof`](Leases::begin_proof), *then* start confirming leadership with a
+///   quorum, and report the result to [`proved`](Leases::proved) or [`failed`](Leases::failed).
+/// - Queries: [`fence`](Leases::fence), [`waiting`](Leases::waiting) and [`covers`](Leases::covers).
 ///
-/// What makes it sound:
+/// # Correctness
 ///
-/// - A renewal blocks fences from its receipt. Its grant carries the commit index c of a proof that began
-///   after the receipt, and takes effect only at a view that stands at c or later; so it blocks the fence of r
-///   only if c < r. A broker that renews for ever and never acknowledges delays no fence beyond its bound.
-/// - Grants of later leaders presuppose every revision that was committed when this one last proved itself;
-///   fences of others are not answered ([`covers`](Leases::covers)).
-/// - Grants of earlier leaders were asked for before this leader's election, so each node is presumed leased
-///   from then. An ack of an index of this term shows a process that lived after the election; all that
-///   remains of the presumption is what that process itself may have been granted.
-/// - **One process a node.** A node's next process starts only when the one before it is gone. An ack of an
-///   index that was committed after another process was seen alive therefore ends the other's leases. No order
-///   of messages is assumed: one that arrives late from a dead process only adds a lease that runs out.
+/// - A renewal blocks fences from the moment it is received. Its grant carries the commit index `c` of a
+///   proof that started after that moment, and takes effect only on a view at `c` or later. The grant
+///   therefore blocks the fence of revision `r` only if `c < r`. A broker that keeps renewing but never
+///   acknowledges cannot delay a fence beyond its bound.
+/// - Grants from later leaders require every revision that was committed at this leader's last proof. This
+///   leader does not evaluate fences for later revisions (see [`covers`](Leases::covers)).
+/// - Grants from earlier leaders were requested before this leader's election, so every node is presumed to
+///   hold a lease from the election onwards. An acknowledgement of a revision from this term identifies a
+///   process that was alive after the election, and the presumption then applies only to that process.
+/// - **A node runs one process at a time**: the next starts only after the previous one has exited. If a
+///   process acknowledges a revision that was committed after another process was seen alive, the other's
+///   leases end. Messages may arrive in any order; a late message from a dead process only adds a lease that
+///   will expire.
 #[derive(Debug)]
 pub struct Leases {
     pub(crate) terms: TermsHistory,
-    pub(crate) nodes: BTreeMap<u64, Node>,
-    /// Those of `nodes` whose row is gone: few, so that an ack need not look at every node.
+    pub(crate) nodes: BTreeMap<u64, TrackedNode>,
+    /// The ids of the removed nodes in `nodes`, so that an acknowledgement need not scan every node.
     removed: BTreeSet<u64>,
-    leading: Option<Leading>,
+    leading: Option<LeaderState>,
 }
 
 impl Leases {
-    /// No nodes, not leading.
+    /// Creates a tracker that has no nodes and is not the leader.
     pub fn new(terms: Terms) -> Leases {
         let (nodes, removed) = (BTreeMap::new(), BTreeSet::new());
         Leases { terms: TermsHistory::new(terms), nodes, removed, leading: None }
     }
 
-    /// This replica applied `revision`, from which `terms` hold.
+    /// Records that this replica has applied `revision`, from which `terms` are in effect.
     pub fn set_terms(&mut self, now: Moment, revision: u64, terms: Terms) {
         self.terms.supersede(now, revision, terms);
     }
 
-    /// This replica leads in `term`, since `now` or earlier.
+    /// Records that this replica became the leader of `term`, at or before `now`.
     pub fn elected(&mut self, now: Moment, term: u64) {
         if self.leading.as_ref().is_some_and(|leading| leading.term == term) {
             return;
@@ -121,34 +125,42 @@ impl Leases {
             node.presumed = true;
             node.since = now;
         }
-        self.leading =
-            Some(Leading { term, elected: now, floor: None, proven: 0, settled: false, batch: Vec::new() });
+        self.leading = Some(LeaderState {
+            term,
+            elected: now,
+            floor: None,
+            proven: 0,
+            settled: false,
+            batch: Vec::new(),
+        });
     }
 
-    /// This replica does not lead.
+    /// Records that this replica is no longer the leader.
     pub fn deposed(&mut self) {
         self.leading = None;
     }
 
-    /// Whether the fence of `revision` can be answered from here: it was committed when this replica proved its
-    /// leadership in this term. So whoever leads after it grants nothing to a view that lacks `revision`. A
-    /// replica that has not yet noticed that it was deposed may have applied more.
+    /// Returns whether this replica may evaluate the fence of `revision`.
+    ///
+    /// That requires the revision to have been committed when this replica proved its leadership in this
+    /// term, so that no later leader can grant a lease to a view that lacks it. Having applied the revision
+    /// is not enough, because the replica may have been deposed without noticing.
     pub fn covers(&self, revision: u64) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.settled && revision <= leading.proven)
     }
 
-    /// Whether leadership was proven in this term and the rows are known since.
+    /// Returns whether leadership has been proven in this term and the node rows have been read since.
     pub fn settled(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| leading.settled)
     }
 
-    /// The node rows of kind broker as they stand at `revision`.
+    /// Updates the set of nodes. `rows` must contain all broker nodes as of `revision`.
     pub fn rows(&mut self, now: Moment, revision: u64, rows: impl IntoIterator<Item = NodeRow>) {
         let settled = self.settled();
         let mut gone: BTreeSet<u64> = self.nodes.keys().copied().collect();
         for row in rows {
             gone.remove(&row.node);
-            let node = self.nodes.entry(row.node).or_insert_with(|| Node {
+            let node = self.nodes.entry(row.node).or_insert_with(|| TrackedNode {
                 name: String::new(),
                 joined: row.joined,
                 presumed: !settled,
@@ -160,7 +172,7 @@ impl Leases {
         }
         for id in gone {
             if let Some(node) = self.nodes.get_mut(&id) {
-                node.removed.get_or_insert(Removed { revision, at: now });
+                node.removed.get_or_insert(Removal { revision, at: now });
                 self.removed.insert(id);
             }
         }
@@ -168,7 +180,8 @@ impl Leases {
         self.forget_removed(now);
     }
 
-    /// A node serves nobody any more, and its row is gone: nobody waits for it, also once this replica leads.
+    /// Forgets a node that has stopped serving and whose row is deleted. No fence waits for it, even if this
+    /// replica later becomes the leader.
     pub fn end(&mut self, node: u64) {
         self.nodes.remove(&node);
         self.removed.remove(&node);
@@ -184,8 +197,8 @@ impl Leases {
         }
     }
 
-    /// Nodes without a row that cannot be serving any more. Where no grace bounds them, their removal was the
-    /// administrator's word that they are gone.
+    /// Forgets the removed nodes that can no longer be serving. If the grace period is unbounded, the removal
+    /// counts as the administrator's declaration that the node is gone.
     pub fn forget_removed(&mut self, now: Moment) {
         if self.removed.is_empty() {
             return;
@@ -194,7 +207,7 @@ impl Leases {
             StaleGrace::Bounded(grace) => with_margin(self.terms.lease_max(now) + grace),
             StaleGrace::Never => with_margin(self.terms.lease_max(now)),
         };
-        let over = |id: &u64| {
+        let expired = |id: &u64| {
             let Some((node, removed)) = self.nodes.get(id).and_then(|node| Some((node, node.removed?)))
             else {
                 return true;
@@ -204,36 +217,43 @@ impl Leases {
                 None => now >= removed.at + longest,
             }
         };
-        let over: Vec<u64> = self.removed.iter().copied().filter(over).collect();
-        for node in over {
+        let expired: Vec<u64> = self.removed.iter().copied().filter(expired).collect();
+        for node in expired {
             self.nodes.remove(&node);
             self.removed.remove(&node);
         }
     }
 
-    /// Takes a renewal for the next proof. It counts as a lease from `now`.
+    /// Queues a renewal for the next leadership proof. It counts as a lease from `now`.
     pub fn renew(&mut self, now: Moment, renewal: Renewal) -> Result<(), Refused> {
         let floor = self.leading.as_ref().ok_or(Refused::NotLeading)?.proven;
         if self.nodes.get(&renewal.node).is_none_or(|node| node.removed.is_some()) {
             return Err(Refused::Unknown(renewal.node));
         }
         let lease = self.terms.current().lease;
-        let process = self.enter(now, renewal.node, renewal.incarnation)?;
+        let process = self.track_process(now, renewal.node, renewal.incarnation)?;
         if process.ended {
             return Err(Refused::Ended(renewal.node));
         }
         match process.renew(now, renewal.sequence, lease, floor) {
-            Receipt::Refused => return Err(Refused::TooMany(renewal.node)),
-            // In one batch only. It would stay in a second one when the proof of the first failed and it is not
-            // counted any more; if it came yet again then, it would be granted by a proof that began before.
-            Receipt::Repeated => {}
-            Receipt::New => self.leading.iter_mut().for_each(|leading| leading.batch.push(renewal)),
+            RenewOutcome::Refused => return Err(Refused::TooMany(renewal.node)),
+            // A renewal must be in at most one batch. Otherwise it would remain in the second batch after the
+            // first proof failed. If it then arrived again, a proof that started before its arrival could
+            // grant it.
+            RenewOutcome::Repeated => {}
+            RenewOutcome::New => self.leading.iter_mut().for_each(|leading| leading.batch.push(renewal)),
         }
         Ok(())
     }
 
-    /// A process of a node; a new one in the place of one that cannot be serving any more, if need be.
-    fn enter(&mut self, now: Moment, node: u64, id: IncarnationId) -> Result<&mut Incarnation, Refused> {
+    /// Looks up a process of a node, or starts tracking it. At the limit, it evicts a process that can no
+    /// longer be serving.
+    fn track_process(
+        &mut self,
+        now: Moment,
+        node: u64,
+        id: IncarnationId,
+    ) -> Result<&mut Incarnation, Refused> {
         let idle = |process: &Incarnation| {
             let grace = self.terms.grace(now, process.acknowledged);
             process.lease_ends(u64::MAX).all(|end| match grace {
@@ -255,29 +275,32 @@ impl Leases {
         Ok(&mut known[at])
     }
 
-    /// A broker's gates are shut. False if nothing that a fence could want came with it.
+    /// Records an acknowledgement. Returns whether it contained new information that may affect a fence.
     pub fn acknowledge(&mut self, now: Moment, ack: Acknowledgement) -> bool {
         if self.leading.is_none() {
             return false;
         }
-        let Ok(process) = self.enter(now, ack.node, ack.incarnation) else { return false };
-        let news = ack.revision > process.acknowledged || !ack.cuts.is_empty() || ack.farewell;
+        let Ok(process) = self.track_process(now, ack.node, ack.incarnation) else { return false };
+        let is_new = ack.revision > process.acknowledged || !ack.cuts.is_empty() || ack.farewell;
         process.sessions = ack.sessions.unwrap_or(process.sessions);
         process.acknowledge(now, ack.revision, ack.cuts);
         if ack.farewell {
             process.end();
         }
-        if news && let Some(node) = self.nodes.get_mut(&ack.node) {
-            let gone = |other: &Incarnation| other.registered.is_some_and(|then| then < ack.revision);
+        if is_new && let Some(node) = self.nodes.get_mut(&ack.node) {
+            let gone = |other: &Incarnation| other.registered.is_some_and(|commit| commit < ack.revision);
             node.incarnations.retain(|other| other.id == ack.incarnation || !gone(other));
             self.lift_presumption(now, ack.node);
             self.forget_removed(now);
         }
-        news
+        is_new
     }
 
-    /// Once a process is known to have lived after the election, what earlier leaders granted to others of its
-    /// node is over; what they may have granted to itself becomes a hold of its own.
+    /// Narrows a node's presumed lease once one of its processes is known to have been alive after the
+    /// election.
+    ///
+    /// Leases that earlier leaders granted to the node's other processes have ended. The lease that this
+    /// process may hold is recorded as an ordinary lease.
     fn lift_presumption(&mut self, now: Moment, node: u64) {
         let Some((floor, lease_end)) =
             self.leading.as_ref().filter(|leading| leading.settled).and_then(|leading| {
@@ -290,23 +313,24 @@ impl Leases {
         if let Some(process) = node.incarnations.iter_mut().find(|process| process.acknowledged >= floor) {
             node.presumed = false;
             if !process.ended {
-                process.hold(Hold { commit: 0, lease_end });
+                process.add_lease(GrantedLease { commit: 0, lease_end });
             }
         }
     }
 
-    pub(crate) fn presumed_lease_end(&self, now: Moment, node: &Node) -> Option<Moment> {
+    pub(crate) fn presumed_lease_end(&self, now: Moment, node: &TrackedNode) -> Option<Moment> {
         let leading = self.leading.as_ref().filter(|_| node.presumed)?;
         Some(leading.elected + with_margin(self.terms.lease_max(now)))
     }
 
-    /// The renewals that wait, for a proof that begins now.
+    /// Takes the queued renewals, to be covered by a leadership proof that starts after this call.
     pub fn begin_proof(&mut self) -> Option<Batch> {
         let leading = self.leading.as_mut().filter(|leading| !leading.batch.is_empty())?;
         Some(Batch { term: leading.term, renewals: std::mem::take(&mut leading.batch) })
     }
 
-    /// The leadership was proven by a quorum that was asked after `begin_proof`.
+    /// Grants the renewals in `batch`. `proof` must come from a quorum that was contacted after
+    /// `begin_proof`.
     pub fn proved(&mut self, batch: &Batch, proof: Proof) -> Vec<Granted> {
         if self.leading.as_ref().is_none_or(|leading| leading.term != batch.term) {
             return Vec::new();
@@ -323,7 +347,7 @@ impl Leases {
         batch.renewals.iter().filter_map(grant).collect()
     }
 
-    /// No grant will be given for these.
+    /// Discards the renewals in `batch` without granting them.
     pub fn failed(&mut self, batch: &Batch) {
         for renewal in &batch.renewals {
             if let Some(process) = self.process(renewal) {
@@ -332,8 +356,8 @@ impl Leases {
         }
     }
 
-    /// The leadership was proven. A proof of another term says nothing here: between two terms of this replica others
-    /// may have granted leases.
+    /// Records a leadership proof. A proof for another term is ignored, because other leaders may have
+    /// granted leases between two terms of this replica.
     pub fn led(&mut self, proof: Proof) {
         if let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == proof.term) {
             leading.floor.get_or_insert(proof.commit);
@@ -341,7 +365,7 @@ impl Leases {
         }
     }
 
-    /// The term in which this replica leads.
+    /// Returns the current term if this replica is the leader.
     pub fn term(&self) -> Option<u64> {
         self.leading.as_ref().map(|leading| leading.term)
     }

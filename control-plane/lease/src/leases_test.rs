@@ -1,4 +1,4 @@
-//! The account of the leases, case by case.
+//! Unit tests for [`Leases`].
 use std::time::Duration;
 
 use revoq_credentials::StaleGrace;
@@ -6,7 +6,7 @@ use revoq_credentials::StaleGrace;
 use super::*;
 
 const NODE: u64 = 7;
-/// 5 s and the margin of a lease; 10 s of grace and their drift.
+/// `LEASE_END` is a 5 s lease plus its margin. `GRACE_END` adds 10 s of grace plus drift.
 const LEASE_END: Duration = Duration::from_millis(5_150);
 const GRACE_END: Duration = Duration::from_millis(5_150 + 10_100);
 
@@ -36,7 +36,7 @@ fn ack(process: u8, revision: u64) -> Acknowledgement {
     }
 }
 
-/// A leader since 0 s with one node, settled at revision 10; the node has never asked for anything.
+/// Returns a leader elected at 0 s and settled at revision 10, with one node that has never renewed.
 fn leader() -> Leases {
     let mut leases = Leases::new(TERMS);
     leases.elected(s(0), 1);
@@ -52,8 +52,8 @@ fn proof(term: u64, commit: u64) -> Proof {
 }
 
 fn granted(leases: &mut Leases, now: Moment, process: u8, sequence: u64, commit: u64) -> Vec<Granted> {
-    leases.renew(now, renewal(process, sequence)).expect("it leads and knows the node");
-    let batch = leases.begin_proof().expect("a renewal waits");
+    leases.renew(now, renewal(process, sequence)).expect("the leader knows the node");
+    let batch = leases.begin_proof().expect("a renewal is queued");
     let term = leases.term().expect("it leads");
     leases.proved(&batch, proof(term, commit))
 }
@@ -77,20 +77,20 @@ fn a_lease_blocks_until_the_ack() {
     assert_eq!(standing(&leases, s(2), 11), Standing::Waiting { until: s(1) + GRACE_END });
     let cut = Cut { revision: 11, sessions: 3, gate: Duration::from_micros(40) };
     assert!(leases.acknowledge(s(2), Acknowledgement { cuts: vec![cut], ..ack(1, 11) }));
-    let line = &leases.fence(s(3), 11, 11)[0];
-    assert_eq!((line.standing, line.cut, line.received), (Standing::Confirmed, Some(cut), Some(s(2))));
+    let entry = &leases.fence(s(3), 11, 11)[0];
+    assert_eq!((entry.standing, entry.cut, entry.received), (Standing::Confirmed, Some(cut), Some(s(2))));
     assert!(!leases.acknowledge(s(4), ack(1, 11)), "nothing new");
 }
 
 #[test]
-fn a_fence_looks_at_one_node_after_the_other() {
+fn a_fence_checks_nodes_one_at_a_time() {
     let mut leases = leader();
     leases.rows(s(0), 10, [row(1), row(2), row(3)]);
     for node in 1..=3 {
         let batch = {
             let wanted = Renewal { node, ..renewal(1, 1) };
-            leases.renew(s(node), wanted).expect("it leads and knows the node");
-            leases.begin_proof().expect("a renewal waits")
+            leases.renew(s(node), wanted).expect("the leader knows the node");
+            leases.begin_proof().expect("a renewal is queued")
         };
         leases.proved(&batch, proof(leases.term().expect("it leads"), 10));
     }
@@ -99,17 +99,17 @@ fn a_fence_looks_at_one_node_after_the_other() {
     leases.acknowledge(s(4), Acknowledgement { node: 1, ..ack(1, 11) });
     leases.acknowledge(s(4), Acknowledgement { node: 3, ..ack(1, 11) });
     assert_eq!(leases.waits_for_one(s(4), 11, &mut nodes), Some(s(2) + GRACE_END));
-    assert_eq!(nodes, [1, 2], "the first was not looked at");
+    assert_eq!(nodes, [1, 2], "node 1 was not checked");
     assert_eq!(
         leases.waits_for_one(s(2) + GRACE_END, 11, &mut nodes),
         None,
-        "time is over, and the other has said so"
+        "node 2 has expired and node 1 has acknowledged"
     );
     assert!(nodes.is_empty());
 }
 
 #[test]
-fn a_lease_blocks_until_it_and_its_grace_are_over() {
+fn a_lease_blocks_until_its_grace_period_expires() {
     let mut leases = leader();
     granted(&mut leases, s(1), 1, 1, 10);
     let end = s(1) + GRACE_END;
@@ -119,7 +119,7 @@ fn a_lease_blocks_until_it_and_its_grace_are_over() {
 }
 
 #[test]
-fn without_a_bound_the_node_is_unconfirmed_after_its_lease() {
+fn with_unbounded_grace_an_expired_node_is_unconfirmed() {
     let mut leases = leader();
     leases.set_terms(s(0), 5, Terms { grace: StaleGrace::Never, ..TERMS });
     granted(&mut leases, s(1), 1, 1, 10);
@@ -130,7 +130,7 @@ fn without_a_bound_the_node_is_unconfirmed_after_its_lease() {
 }
 
 #[test]
-fn a_shorter_grace_holds_only_for_views_that_know_of_it() {
+fn a_shorter_grace_applies_only_once_it_is_acknowledged() {
     let mut leases = leader();
     granted(&mut leases, s(1), 1, 1, 10);
     leases.set_terms(s(2), 11, Terms { grace: StaleGrace::Bounded(Duration::ZERO), ..TERMS });
@@ -142,41 +142,42 @@ fn a_shorter_grace_holds_only_for_views_that_know_of_it() {
 #[test]
 fn a_renewal_blocks_from_its_receipt_until_its_proof_fails() {
     let mut leases = leader();
-    leases.renew(s(1), renewal(1, 1)).expect("taken");
-    assert!(matches!(standing(&leases, s(1), 11), Standing::Waiting { .. }), "a grant may be on its way");
-    let batch = leases.begin_proof().expect("waits");
-    assert!(leases.begin_proof().is_none(), "one proof for all");
+    leases.renew(s(1), renewal(1, 1)).expect("accepted");
+    assert!(matches!(standing(&leases, s(1), 11), Standing::Waiting { .. }), "a grant may be in flight");
+    let batch = leases.begin_proof().expect("a renewal is queued");
+    assert!(leases.begin_proof().is_none(), "the batch took every renewal");
     leases.failed(&batch);
     assert_eq!(standing(&leases, s(1), 11), Standing::Fenced { since: None });
     assert!(leases.proved(&batch, proof(1, 10)).is_empty(), "too late");
 }
 
 #[test]
-fn a_renewal_that_comes_again_waits_for_one_proof_only() {
+fn a_duplicate_renewal_joins_only_one_batch() {
     let mut leases = leader();
-    leases.renew(s(1), renewal(1, 1)).expect("taken");
-    let first = leases.begin_proof().expect("waits");
+    leases.renew(s(1), renewal(1, 1)).expect("accepted");
+    let first = leases.begin_proof().expect("a renewal is queued");
     leases.renew(s(1), renewal(1, 1)).expect("it is known");
-    assert!(leases.begin_proof().is_none(), "it waits for its proof already");
+    assert!(leases.begin_proof().is_none(), "the renewal is already in a batch");
     leases.failed(&first);
-    // 11 is committed, and its fence complete. A proof that began before must not grant at 10.
+    // Revision 11 is committed and its fence is complete. A proof that started earlier must not grant at 10.
     assert_eq!(standing(&leases, s(1), 11), Standing::Fenced { since: None });
-    leases.renew(s(1), renewal(1, 1)).expect("taken anew");
-    let second = leases.begin_proof().expect("waits");
+    leases.renew(s(1), renewal(1, 1)).expect("accepted again");
+    let second = leases.begin_proof().expect("a renewal is queued");
     assert!(matches!(standing(&leases, s(1), 11), Standing::Waiting { .. }));
     assert_eq!(leases.proved(&second, proof(1, 11)).len(), 1);
 }
 
 #[test]
-fn a_proof_of_another_term_says_nothing() {
+fn a_proof_for_another_term_is_ignored() {
     let mut leases = leader();
-    // It was deposed, and leads again in term 3; the account has not heard. In term 2 others granted leases.
-    leases.renew(s(1), renewal(1, 1)).expect("taken");
-    let batch = leases.begin_proof().expect("waits");
+    // The replica was deposed and re-elected in term 3, but `leases` has not been told. Another leader
+    // granted leases in term 2.
+    leases.renew(s(1), renewal(1, 1)).expect("accepted");
+    let batch = leases.begin_proof().expect("a renewal is queued");
     assert!(leases.proved(&batch, proof(3, 30)).is_empty());
     leases.led(proof(3, 30));
     assert!(!leases.covers(20));
-    // Now it has; a proof of the first term comes late.
+    // Now it is told, and a proof from term 1 arrives late.
     leases.elected(s(2), 3);
     leases.led(proof(1, 10));
     leases.rows(s(2), 10, [row(NODE)]);
@@ -189,10 +190,10 @@ fn a_proof_of_another_term_says_nothing() {
 }
 
 #[test]
-fn a_grant_that_presupposes_the_revision_does_not_block_it() {
+fn a_grant_that_requires_the_revision_does_not_block_its_fence() {
     let mut leases = leader();
     granted(&mut leases, s(1), 1, 1, 10);
-    // It renews for ever, and never acknowledges 11: cut off in one direction.
+    // A one-way partition: the broker keeps renewing but never acknowledges 11.
     for second in 2..20 {
         granted(&mut leases, s(second), 1, second, 11);
     }
@@ -202,13 +203,13 @@ fn a_grant_that_presupposes_the_revision_does_not_block_it() {
 }
 
 #[test]
-fn a_process_that_does_not_keep_up_gets_no_more_leases() {
+fn a_lagging_process_gets_no_more_leases() {
     let mut leases = leader();
     for second in 1..=16 {
         granted(&mut leases, s(second), 1, second, 10 + second);
     }
     assert_eq!(leases.renew(s(17), renewal(1, 17)), Err(Refused::TooMany(NODE)));
-    assert_eq!(standing(&leases, s(17), 11), Standing::Fenced { since: None }, "all presuppose 11");
+    assert_eq!(standing(&leases, s(17), 11), Standing::Fenced { since: None }, "every grant requires 11");
     assert_eq!(standing(&leases, s(16), 12), Standing::Waiting { until: s(1) + GRACE_END });
     leases.acknowledge(s(17), ack(1, 20));
     assert_eq!(standing(&leases, s(17), 20), Standing::Confirmed);
@@ -224,28 +225,30 @@ fn a_new_leader_presumes_old_leases() {
     leases.led(proof(2, 20));
     assert!(!leases.covers(20));
     leases.rows(s(100), 19, [row(NODE), row(8)]);
-    assert!(!leases.settled(), "rows of before the election");
+    assert!(!leases.settled(), "the rows predate the election");
     leases.rows(s(101), 20, [row(NODE), row(8)]);
     assert!(leases.settled());
     assert!(leases.covers(20));
-    assert!(!leases.covers(21), "it may be of a later leader, who grants what we do not see");
+    assert!(!leases.covers(21), "a later leader may have committed it");
     leases.rows(s(102), 21, [row(NODE), row(8), row(9)]);
     let end = s(100) + GRACE_END;
-    let of =
-        |leases: &Leases, now| leases.fence(now, 15, 15).iter().map(|line| line.standing).collect::<Vec<_>>();
+    let standings = |leases: &Leases, now| {
+        leases.fence(now, 15, 15).iter().map(|entry| entry.standing).collect::<Vec<_>>()
+    };
     let waiting = Standing::Waiting { until: end };
     assert_eq!(
-        of(&leases, s(102)),
+        standings(&leases, s(102)),
         [waiting, waiting, Standing::Fenced { since: None }],
-        "9 joined under us"
+        "node 9 joined under this leader"
     );
-    // An ack of this term lifts the presumption; one of before could be of any age.
+    // An ack of a revision from this term lifts the presumption. An ack of an earlier one could be
+    // arbitrarily old.
     leases.acknowledge(s(103), ack(1, 19));
-    assert_eq!(of(&leases, s(103))[0], waiting);
+    assert_eq!(standings(&leases, s(103))[0], waiting);
     leases.acknowledge(s(104), ack(1, 20));
-    assert_eq!(of(&leases, s(104))[0], Standing::Confirmed);
-    assert_eq!(of(&leases, end)[1], Standing::Fenced { since: Some(end) });
-    // What the process itself may have been granted by the last leader still counts.
+    assert_eq!(standings(&leases, s(104))[0], Standing::Confirmed);
+    assert_eq!(standings(&leases, end)[1], Standing::Fenced { since: Some(end) });
+    // The lease that the previous leader may have granted to this same process still counts.
     assert_eq!(standing(&leases, s(104), 21), waiting);
 }
 
@@ -273,10 +276,10 @@ fn a_new_leader_presumes_no_grace_that_ended_before_the_node_joined() {
 }
 
 #[test]
-fn the_next_process_of_a_node_ends_the_leases_of_the_one_before() {
+fn a_successor_process_ends_the_leases_of_its_predecessor() {
     let mut leases = leader();
     granted(&mut leases, s(1), 1, 1, 10);
-    // The process is killed; the next one begins with a snapshot of 10.
+    // The process is killed, and its successor starts from a snapshot at revision 10.
     granted(&mut leases, s(2), 2, 1, 10);
     leases.acknowledge(s(2), ack(2, 10));
     assert!(matches!(standing(&leases, s(2), 11), Standing::Waiting { .. }));
@@ -286,7 +289,7 @@ fn the_next_process_of_a_node_ends_the_leases_of_the_one_before() {
         Standing::Confirmed,
         "the first was alive before 11, the second after"
     );
-    // A late message of the dead one takes nothing from the living one.
+    // A late message from the dead process does not affect its successor.
     leases.acknowledge(s(3), ack(1, 10));
     assert_eq!(standing(&leases, s(3), 11), Standing::Confirmed);
     assert!(matches!(standing(&leases, s(4), 12), Standing::Waiting { .. }));
@@ -304,7 +307,7 @@ fn processes_whose_order_is_not_known_both_count() {
 }
 
 #[test]
-fn too_many_processes_are_refused_until_one_is_over() {
+fn excess_processes_are_rejected_until_one_expires() {
     let mut leases = leader();
     for process in 1..=8 {
         granted(&mut leases, s(1), process, 1, 10);
@@ -319,7 +322,7 @@ fn a_farewell_ends_the_lease() {
     granted(&mut leases, s(1), 1, 1, 10);
     leases.acknowledge(s(2), Acknowledgement { farewell: true, ..ack(1, 10) });
     assert_eq!(standing(&leases, s(2), 11), Standing::Fenced { since: None });
-    assert_eq!(leases.renew(s(3), renewal(1, 2)), Err(Refused::Ended(NODE)), "a late one");
+    assert_eq!(leases.renew(s(3), renewal(1, 2)), Err(Refused::Ended(NODE)), "a late renewal");
     assert_eq!(leases.renew(s(3), renewal(2, 1)), Ok(()), "the next process");
 }
 
@@ -345,7 +348,7 @@ fn a_removed_node_blocks_as_long_as_it_may_serve() {
 }
 
 #[test]
-fn only_a_leader_accounts() {
+fn only_the_leader_tracks_leases() {
     let mut leases = leader();
     leases.deposed();
     assert_eq!(leases.renew(s(1), renewal(1, 1)), Err(Refused::NotLeading));
@@ -353,7 +356,7 @@ fn only_a_leader_accounts() {
     assert!(!leases.settled());
     let mut leases = leader();
     leases.renew(s(1), renewal(1, 1)).expect("leads");
-    let batch = leases.begin_proof().expect("waits");
+    let batch = leases.begin_proof().expect("a renewal is queued");
     leases.deposed();
     leases.elected(s(2), 3);
     assert!(
@@ -365,8 +368,8 @@ fn only_a_leader_accounts() {
 #[test]
 fn an_unknown_node_is_refused() {
     let mut leases = leader();
-    let stranger = Renewal { node: 99, ..renewal(1, 1) };
-    assert_eq!(leases.renew(s(1), stranger), Err(Refused::Unknown(99)));
+    let unknown = Renewal { node: 99, ..renewal(1, 1) };
+    assert_eq!(leases.renew(s(1), unknown), Err(Refused::Unknown(99)));
     assert!(!leases.acknowledge(s(1), Acknowledgement { node: 99, ..ack(1, 11) }));
 }
 
@@ -378,15 +381,15 @@ fn the_status_follows_the_lease() {
     assert_eq!(state(&leases, s(1)), NodeState::Gone);
     granted(&mut leases, s(1), 1, 1, 10);
     leases.acknowledge(s(1), Acknowledgement { sessions: Some(4), ..ack(1, 10) });
-    let line = &leases.status(s(2))[0];
-    assert_eq!((line.state, line.sessions, line.revision), (NodeState::Fresh, 4, 10));
-    assert_eq!(line.until, Some(s(1) + LEASE_END));
+    let entry = &leases.status(s(2))[0];
+    assert_eq!((entry.state, entry.sessions, entry.revision), (NodeState::Fresh, 4, 10));
+    assert_eq!(entry.until, Some(s(1) + LEASE_END));
     assert_eq!(state(&leases, s(10)), NodeState::Stale);
     assert_eq!(state(&leases, s(20)), NodeState::Fenced);
     assert!(leases.forgettable(s(20), s(60)).is_empty());
     assert_eq!(leases.forgettable(s(80), s(60)), [NODE]);
     leases.elected(s(100), 2);
-    assert_eq!(state(&leases, s(101)), NodeState::Stale, "who knows");
+    assert_eq!(state(&leases, s(101)), NodeState::Stale, "the previous leader may have granted a lease");
     leases.set_terms(s(101), 30, Terms { grace: StaleGrace::Never, ..TERMS });
     assert!(leases.forgettable(s(1_000_000), s(60)).is_empty());
 }

@@ -1,13 +1,15 @@
-//! Leases and fences: for how long a broker's view may be used, and when a revision is effective everywhere.
+//! Leases and fences. A lease bounds how long a broker may use its view; a fence proves that a revision is in
+//! effect on every broker.
 //!
-//! A broker's view is *fresh* from the moment at which it sent a `Renew` for the length of the lease that the
-//! answering grant names. When that is over the broker admits nobody; when the stale grace is over too it has
-//! closed every session. The leader counts the same time from its own receipt of the `Renew`, which is later
-//! than the sending, plus a margin for clocks that run apart. So when the leader's count has run out, the
-//! broker's has.
+//! A broker's view is *fresh* for the granted lease duration, measured from when the broker sent the `Renew`.
+//! Once the lease expires, the broker admits no new clients. Once the stale grace period has also expired, it
+//! has closed every session. The leader measures the same period from when it received the `Renew`, which is
+//! later, and adds a margin for clock drift. So by the time a lease has expired on the leader, it has also
+//! expired on the broker.
 //!
-//! [`Leases`] is the leader's account, [`Freshness`] the broker's side, with [`Pauses`] for machines whose clocks stood still.
-//! None of them does I/O: times come in as arguments, grants go out as data.
+//! [`Leases`] is the leader's side and [`Freshness`] is the broker's. [`Pauses`] detects a broker machine
+//! that was paused with its clocks stopped. None of them does I/O: the time is an argument, and grants are
+//! returned as data.
 mod fence;
 mod freshness;
 mod incarnation;
@@ -35,16 +37,17 @@ pub use pauses::Pauses;
 pub use status::{NodeLease, NodeState};
 pub use terms::Terms;
 
-/// A moment on the clock that leases are counted with: time since boot, suspend included.
+/// A point in time on the lease clock: the time since boot, including time spent suspended.
 pub type Moment = Duration;
 
-/// Added to every time that is counted for somebody else's clock, beside one percent of it.
+/// The fixed safety margin added to any duration that another machine measures, on top of the drift
+/// allowance.
 pub const MARGIN: Duration = Duration::from_millis(100);
 
-/// Two clocks run apart by at most one part in this many.
+/// Two clocks are assumed to drift apart by at most one part in this many.
 pub const DRIFT_PART: u32 = 100;
 
-/// The longest that `time` on another machine's clock can take on ours.
+/// Returns an upper bound, on the local clock, for a duration `time` measured on another machine.
 #[must_use]
 pub fn with_margin(time: Duration) -> Duration {
     time.saturating_add(time / DRIFT_PART).saturating_add(MARGIN)

@@ -1,4 +1,4 @@
-//! What the account of the leases is told, and what it answers.
+//! The inputs and outputs of [`Leases`](crate::Leases).
 use std::time::Duration;
 
 use crate::{Cut, IncarnationId};
@@ -6,59 +6,62 @@ use crate::{Cut, IncarnationId};
 /// A broker node's row in the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRow {
-    /// Its number.
+    /// The node id.
     pub node: u64,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// The revision at which it joined; 0 where that is not known. None of its processes serves with an older view:
-    /// each waits for its first grant, which comes after every event up to a commit that has the row.
+    /// The revision at which the node joined, or 0 if unknown.
+    ///
+    /// No process of the node serves with an older view: each waits for its first grant, which is delivered
+    /// after all events up to a commit index that includes this row.
     pub joined: u64,
 }
 
-/// A broker's `Renew`, as it reaches the leader.
+/// A broker's `Renew` request, as received by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
-    /// Which node.
+    /// The node id.
     pub node: u64,
-    /// Which process of it.
+    /// The process that sent the request.
     pub incarnation: IncarnationId,
-    /// Its own number of the request.
+    /// The sequence number that the process gave the request.
     pub sequence: u64,
 }
 
-/// A broker's gates are shut for a revision.
+/// A broker's confirmation that it has enforced a revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acknowledgement {
-    /// Which node.
+    /// The node id.
     pub node: u64,
-    /// Which process of it.
+    /// The process that sent the acknowledgement.
     pub incarnation: IncarnationId,
-    /// Every gate that revisions up to here shut is shut.
+    /// The broker has shut every gate affected by this or an earlier revision.
     pub revision: u64,
-    /// How many sessions the broker has, if it says so.
+    /// The broker's session count, if reported.
     pub sessions: Option<u64>,
-    /// What they cut.
+    /// The sessions that the acknowledged revisions cut.
     pub cuts: Vec<Cut>,
-    /// Every gate is shut, and none opens again.
+    /// The process is shutting down: all its gates are shut and will not reopen.
     pub farewell: bool,
 }
 
-/// To be handed to the broker after every event up to `commit`.
+/// A lease grant. It must be delivered to the broker after all events up to `commit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Granted {
-    /// What it answers.
+    /// The request being granted.
     pub renewal: Renewal,
-    /// The commit index at the proof.
+    /// The commit index of the leadership proof.
     pub commit: u64,
-    /// From the sending of the `Renew`, on the broker's clock.
+    /// The lease duration, which the broker measures on its own clock from when it sent the `Renew`.
     pub lease: Duration,
 }
 
-/// A quorum said that this replica leads.
+/// A quorum's confirmation that this replica is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proof {
-    /// In this term, which may be another than the one of the account: that hears of elections later.
+    /// The confirmed Raft term. It may differ from the term in [`Leases`](crate::Leases), which learns of
+    /// elections with a delay.
     pub term: u64,
-    /// The commit index, at or after the first entry of the term.
+    /// The commit index, which is at or after the first entry of the term.
     pub commit: u64,
 }

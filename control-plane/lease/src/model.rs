@@ -1,9 +1,11 @@
-//! Random walks through brokers, leaders and a network that loses, delays and reorders, with clocks that run
-//! apart within the margin. What is checked: once the fence of r is complete, no process whose view lacks r
-//! may serve.
+//! A randomized model of brokers and leaders. The network loses, delays and reorders messages, and clocks
+//! drift within the margin.
 //!
-//! Stands for `leases.rs`, `incarnation.rs`, `terms.rs` and `fence.rs`, which it drives as they are, and for the
-//! broker, which it imitates.
+//! The invariant: once the fence of a revision is complete, no process whose view lacks that revision may
+//! serve.
+//!
+//! The model runs the real code in `leases.rs`, `incarnation.rs`, `terms.rs` and `fence.rs`, and simulates
+//! the brokers.
 use std::time::Duration;
 
 use proptest::collection::vec;
@@ -15,38 +17,38 @@ use super::{Acknowledgement, Batch, Granted, IncarnationId, Leases, Moment, Node
 const REPLICAS: usize = 3;
 const BROKERS: usize = 2;
 
-/// One step of a walk.
+/// One step of a random walk.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Action {
-    Pass(u16),
+    AdvanceTime(u16),
     Commit,
     ChangeTerms(u8, u8),
     Apply(usize),
     Elect(usize),
     Restart(usize),
-    /// A broker joins that was not there.
+    /// A new broker joins the cluster.
     Join(usize),
     Events(usize, u8),
     Renew(usize),
     Acknowledge(usize),
-    Carry(u8, usize),
+    Deliver(u8, usize),
     BeginProof(usize),
     Prove(u8),
     FinishProof(u8),
     Grant(u8),
-    /// A renewal that goes all the way without delay.
+    /// A renewal is sent, proven and granted without delay.
     Lease(usize, usize),
-    /// The leader proves itself and reads the rows.
+    /// The leader proves its leadership and reads the node rows.
     Settle(usize),
     Fence(usize, u8),
 }
 
-/// Walks of random steps.
+/// Generates random walks.
 pub(super) fn actions() -> impl Strategy<Value = Vec<Action>> {
     let broker = || 0..BROKERS;
     let replica = || 0..REPLICAS;
     let action = prop_oneof![
-        5 => (1..6_000_u16).prop_map(Action::Pass),
+        5 => (1..6_000_u16).prop_map(Action::AdvanceTime),
         3 => Just(Action::Commit),
         1 => (1..5_u8, 0..8_u8).prop_map(|(lease, grace)| Action::ChangeTerms(lease, grace)),
         3 => replica().prop_map(Action::Apply),
@@ -56,7 +58,7 @@ pub(super) fn actions() -> impl Strategy<Value = Vec<Action>> {
         3 => (broker(), any::<u8>()).prop_map(|(b, n)| Action::Events(b, n)),
         4 => broker().prop_map(Action::Renew),
         3 => broker().prop_map(Action::Acknowledge),
-        6 => (any::<u8>(), replica()).prop_map(|(n, r)| Action::Carry(n, r)),
+        6 => (any::<u8>(), replica()).prop_map(|(n, r)| Action::Deliver(n, r)),
         5 => replica().prop_map(Action::BeginProof),
         5 => any::<u8>().prop_map(Action::Prove),
         5 => any::<u8>().prop_map(Action::FinishProof),
@@ -68,27 +70,27 @@ pub(super) fn actions() -> impl Strategy<Value = Vec<Action>> {
     vec(action, 20..220)
 }
 
-/// What is deliberately wrong, to see that the walks would find it.
+/// A deliberately injected bug, to show that the walks would find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     None,
-    /// Grants are given without a quorum.
+    /// Leases are granted without a quorum.
     NoProof,
-    /// A grant is handed over before the events that it presupposes.
+    /// A grant is delivered before the events that it requires.
     GrantOvertakes,
-    /// A new leader presumes nothing.
+    /// A new leader does not presume that nodes hold leases.
     NothingPresumed,
     /// The broker's clock runs slow by more than the margin.
     SlowClock,
-    /// A leader that was deposed answers for what it applied since.
+    /// A deposed leader evaluates fences for revisions that it applied after losing leadership.
     LateDeposed,
-    /// The leader forgets the terms that brokers with an old view go by.
+    /// The leader forgets the past terms that brokers with an old view still use.
     TermsForgotten,
-    /// A row says that its node joined later than it did.
+    /// A node's row overstates the revision at which it joined.
     JoinedTooLate,
 }
 
-/// A clock that started at `offset` and runs at `rate` thousandths.
+/// A clock that starts at `offset` milliseconds and runs at `rate` thousandths of real time.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     offset: u64,
@@ -104,7 +106,7 @@ impl Clock {
 #[derive(Debug)]
 struct Broker {
     clock: Clock,
-    /// The revision of its row. The first broker is there from the beginning.
+    /// The revision at which the broker joined. The first broker exists from the start.
     joined: Option<u64>,
     incarnation: u8,
     view: u64,
@@ -124,16 +126,16 @@ struct Replica {
     clock: Clock,
     leases: Leases,
     applied: u64,
-    leads: bool,
+    is_leader: bool,
 }
 
 pub(super) struct World {
     fault: Fault,
     now: u64,
     term: u64,
-    /// Who leads in `term`.
+    /// The leader of `term`.
     leader: Option<usize>,
-    /// The terms from each revision on; its length is the commit index.
+    /// The lease terms in effect at each revision. The length is the commit index.
     log: Vec<Terms>,
     replicas: Vec<Replica>,
     brokers: Vec<Broker>,
@@ -157,7 +159,7 @@ impl World {
             clock: clock(n + 5, 995 + 5 * n as u64),
             leases: Leases::new(first),
             applied: 1,
-            leads: false,
+            is_leader: false,
         };
         let slow = if fault == Fault::SlowClock { 800 } else { 996 };
         let broker = |n: usize| Broker {
@@ -201,7 +203,7 @@ impl World {
 
     pub(super) fn step(&mut self, action: Action) {
         match action {
-            Action::Pass(ms) => self.now += u64::from(ms),
+            Action::AdvanceTime(ms) => self.now += u64::from(ms),
             Action::Commit => self.append(self.terms_at(self.commit())),
             Action::ChangeTerms(lease, grace) => self.append(terms(lease, grace)),
             Action::Apply(replica) => self.apply(replica),
@@ -219,7 +221,7 @@ impl World {
             }
             Action::Renew(broker) => self.renew(broker),
             Action::Acknowledge(broker) => self.acknowledge(broker),
-            Action::Carry(n, replica) => self.carry(n, replica),
+            Action::Deliver(n, replica) => self.deliver(n, replica),
             Action::BeginProof(replica) => {
                 if let Some(batch) = self.replicas[replica].leases.begin_proof() {
                     self.proofs.push((replica, batch, None));
@@ -262,7 +264,7 @@ impl World {
         self.leader = Some(replica);
         self.log.push(unchanged);
         let elected = &mut self.replicas[replica];
-        elected.leads = true;
+        elected.is_leader = true;
         let now = elected.clock.read(self.now);
         elected.leases.elected(now, self.term);
         if self.fault == Fault::NothingPresumed {
@@ -301,8 +303,8 @@ impl World {
         }));
     }
 
-    /// Delivers one message to one replica. It stays in the network: it may come again, and late.
-    fn carry(&mut self, n: u8, replica: usize) {
+    /// Delivers a message to a replica. The message stays in the network, so it can be delivered again later.
+    fn deliver(&mut self, n: u8, replica: usize) {
         if self.network.is_empty() {
             return;
         }
@@ -320,8 +322,8 @@ impl World {
         let Some((replica, batch, proof)) = self.proofs.get_mut(usize::from(n) % count.max(1)) else {
             return;
         };
-        let leads = leader == Some(*replica) && batch.term == self.term;
-        if leads {
+        let is_leader = leader == Some(*replica) && batch.term == self.term;
+        if is_leader {
             *proof = Some(Proof { term: batch.term, commit });
         } else if self.fault == Fault::NoProof {
             *proof = Some(Proof { term: batch.term, commit: self.replicas[*replica].applied });
@@ -361,7 +363,7 @@ impl World {
         if self.network.len() > 256 {
             return;
         }
-        self.carry(last(self.network.len()), replica);
+        self.deliver(last(self.network.len()), replica);
         let Some(batch) = self.replicas[replica].leases.begin_proof() else { return };
         self.proofs.push((replica, batch, None));
         self.prove(last(self.proofs.len()));
@@ -392,12 +394,12 @@ impl World {
             Fault::LateDeposed => replica.leases.settled(),
             _ => replica.leases.covers(revision),
         };
-        if replica.leads && covers && bounded && replica.leases.waiting(now, revision).nodes == 0 {
+        if replica.is_leader && covers && bounded && replica.leases.waiting(now, revision).nodes == 0 {
             self.fenced = self.fenced.max(revision);
         }
     }
 
-    /// The broker that may serve somebody whom a completed fence promised to be cut.
+    /// Returns a broker that may still serve a client that a completed fence reported as cut.
     pub(super) fn violation(&self) -> Option<usize> {
         self.brokers.iter().position(|broker| {
             let now = broker.clock.read(self.now);

@@ -1,4 +1,4 @@
-//! The walks of `model.rs`, and the faults that they find.
+//! Runs the random walks of `model.rs`, with and without injected faults.
 use std::cell::Cell;
 
 use proptest::prelude::*;

@@ -1,44 +1,47 @@
-//! Pauses of a broker's machine that its own clocks do not show.
+//! Detection of machine pauses that a broker's own clocks do not show.
 
 use crate::{DRIFT_PART, Now};
 
-/// The wall clocks of two replicas may differ by this much, milliseconds.
-const REPLICAS_APART_MAX: u64 = 1000;
+/// Maximum tolerated skew between the wall clocks of two replicas, in milliseconds.
+const REPLICA_SKEW_MAX_MS: u64 = 1000;
 
-/// Finds out by the control plane's clock that this machine was paused.
+/// Detects that this machine was paused, by comparing its clock with the control plane's.
 ///
-/// A virtual machine that is paused and goes on may find both of its clocks where they stood, and its lease as fresh as
-/// before, while the leader has counted on and fenced it. Each message of a replica says what time it was there. Where the
-/// replicas' time has advanced by more than our boot clock since a renewal was sent, our clock stood still.
+/// When a paused virtual machine resumes, both of its clocks may continue from where they stopped. Its lease
+/// then still looks fresh, although the leader has fenced the node in the meantime. Every message from a
+/// replica carries a timestamp. If replica time has advanced further than the local boot clock since a
+/// renewal was sent, the local clock must have stopped.
 ///
-/// Delays cannot be mistaken for a pause: the first of the two times is one at which the renewal had arrived already, and the
-/// second one at which the message had not left yet. A replica's clock that is set forward can. It costs this broker no more
-/// than a lease that is asked for anew.
+/// Network delay cannot be mistaken for a pause: the first timestamp is taken after the renewal arrived, and
+/// the second before the message left. A replica clock that jumps forward can be, but that only costs the
+/// broker an extra renewal.
 #[derive(Debug, Default)]
 pub struct Pauses {
-    /// When the renewal of the last grant was sent, by our boot clock, and what time it was at the replica that answered.
-    since: Option<(u64, u64)>,
+    /// For the last grant: the local boot time at which the renewal was sent, and the replica's timestamp.
+    last_grant: Option<(u64, u64)>,
 }
 
 impl Pauses {
-    /// A renewal that was sent at `sent` was granted when it was `time_ms` at the replica; 0: it does not say.
+    /// Records a grant for a renewal sent at `sent`. `time_ms` is the replica's timestamp, or 0 if it sent
+    /// none.
     pub fn granted(&mut self, sent: Now, time_ms: u64) {
-        self.since = (time_ms > 0).then_some((sent.boot, time_ms));
+        self.last_grant = (time_ms > 0).then_some((sent.boot, time_ms));
     }
 
-    /// A message that came at `now` was sent when it was `time_ms` at the replica; 0: it does not say. Where that shows that the
-    /// machine was paused: for how many milliseconds at least. Then [`Freshness::doubt`](crate::Freshness::doubt) is due. Said
-    /// once for each pause.
+    /// Checks a message received at `now`. `time_ms` is the replica's timestamp, or 0 if it sent none.
+    ///
+    /// If the machine was paused, returns a lower bound for the pause in milliseconds, and the caller must
+    /// call [`Freshness::doubt`](crate::Freshness::doubt). Each pause is reported once.
     pub fn heard(&mut self, now: Now, time_ms: u64) -> Option<u64> {
-        let (sent, granted) = self.since?;
-        let ours = now.boot.saturating_sub(sent);
-        let theirs = time_ms.saturating_sub(granted);
-        let explained = ours + ours / u64::from(DRIFT_PART) + REPLICAS_APART_MAX;
-        if theirs <= explained {
+        let (sent, granted) = self.last_grant?;
+        let local_elapsed = now.boot.saturating_sub(sent);
+        let replica_elapsed = time_ms.saturating_sub(granted);
+        let tolerated = local_elapsed + local_elapsed / u64::from(DRIFT_PART) + REPLICA_SKEW_MAX_MS;
+        if replica_elapsed <= tolerated {
             return None;
         }
-        self.since = None;
-        Some(theirs - ours)
+        self.last_grant = None;
+        Some(replica_elapsed - local_elapsed)
     }
 }
 
@@ -46,49 +49,49 @@ impl Pauses {
 mod tests {
     use super::*;
 
-    /// The replica's clock when our boot clock is at zero.
-    const AHEAD: u64 = 1_700_000_000_000;
+    /// The replica's wall clock when the local boot clock is zero.
+    const REPLICA_EPOCH: u64 = 1_700_000_000_000;
 
     fn at(boot: u64) -> Now {
         Now { boot, wall: boot }
     }
 
     #[test]
-    fn a_pause_that_our_clocks_do_not_show_is_found_once() {
+    fn a_pause_hidden_from_local_clocks_is_reported_once() {
         let mut pauses = Pauses::default();
-        assert_eq!(pauses.heard(at(0), AHEAD), None, "nothing to compare with");
-        pauses.granted(at(1_000), AHEAD + 1_005);
-        assert_eq!(pauses.heard(at(2_000), AHEAD + 2_000), None);
-        // Ten minutes, of which our clock knows nothing.
-        assert_eq!(pauses.heard(at(2_100), AHEAD + 602_100), Some(599_995));
-        assert_eq!(pauses.heard(at(2_101), AHEAD + 602_101), None, "once");
-        pauses.granted(at(2_102), AHEAD + 602_103);
-        assert_eq!(pauses.heard(at(2_500), AHEAD + 602_500), None);
-        assert_eq!(pauses.heard(at(2_600), AHEAD + 604_600), Some(1_999), "the next one");
+        assert_eq!(pauses.heard(at(0), REPLICA_EPOCH), None, "nothing to compare with");
+        pauses.granted(at(1_000), REPLICA_EPOCH + 1_005);
+        assert_eq!(pauses.heard(at(2_000), REPLICA_EPOCH + 2_000), None);
+        // A ten-minute pause that the local clock missed.
+        assert_eq!(pauses.heard(at(2_100), REPLICA_EPOCH + 602_100), Some(599_995));
+        assert_eq!(pauses.heard(at(2_101), REPLICA_EPOCH + 602_101), None, "once");
+        pauses.granted(at(2_102), REPLICA_EPOCH + 602_103);
+        assert_eq!(pauses.heard(at(2_500), REPLICA_EPOCH + 602_500), None);
+        assert_eq!(pauses.heard(at(2_600), REPLICA_EPOCH + 604_600), Some(1_999), "the next one");
     }
 
     #[test]
-    fn delays_and_clocks_that_differ_a_little_are_no_pause() {
+    fn delay_and_small_skew_are_not_reported_as_pauses() {
         let mut pauses = Pauses::default();
-        // The renewal took five seconds, the message after it none.
-        pauses.granted(at(0), AHEAD + 5_000);
-        assert_eq!(pauses.heard(at(6_000), AHEAD + 6_000), None);
-        // The answer took five seconds.
-        pauses.granted(at(0), AHEAD);
-        assert_eq!(pauses.heard(at(5_000), AHEAD), None);
-        // Another replica, whose clock is ahead or behind.
-        assert_eq!(pauses.heard(at(100), AHEAD + 1_100), None);
-        assert_eq!(pauses.heard(at(100), AHEAD - 60_000), None);
-        // An hour without a grant, on a clock that is slow by half a percent.
-        assert_eq!(pauses.heard(at(3_582_000), AHEAD + 3_600_000), None);
+        // The renewal was delayed by five seconds, and the next message not at all.
+        pauses.granted(at(0), REPLICA_EPOCH + 5_000);
+        assert_eq!(pauses.heard(at(6_000), REPLICA_EPOCH + 6_000), None);
+        // The response was delayed by five seconds.
+        pauses.granted(at(0), REPLICA_EPOCH);
+        assert_eq!(pauses.heard(at(5_000), REPLICA_EPOCH), None);
+        // A different replica, whose clock is ahead or behind.
+        assert_eq!(pauses.heard(at(100), REPLICA_EPOCH + 1_100), None);
+        assert_eq!(pauses.heard(at(100), REPLICA_EPOCH - 60_000), None);
+        // An hour without a grant, with a local clock that is half a percent slow.
+        assert_eq!(pauses.heard(at(3_582_000), REPLICA_EPOCH + 3_600_000), None);
     }
 
     #[test]
-    fn a_replica_that_says_no_time_shows_nothing() {
+    fn missing_timestamps_are_ignored() {
         let mut pauses = Pauses::default();
-        pauses.granted(at(1_000), AHEAD);
+        pauses.granted(at(1_000), REPLICA_EPOCH);
         assert_eq!(pauses.heard(at(1_100), 0), None);
         pauses.granted(at(2_000), 0);
-        assert_eq!(pauses.heard(at(2_100), AHEAD + 600_000), None);
+        assert_eq!(pauses.heard(at(2_100), REPLICA_EPOCH + 600_000), None);
     }
 }

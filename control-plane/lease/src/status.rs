@@ -1,27 +1,27 @@
-//! The leases for people, and which nodes are long gone.
+//! Lease status for administrators, and detection of nodes that have been gone for a long time.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use revoq_credentials::StaleGrace;
 
-use crate::leases::{Leases, Node};
+use crate::leases::{Leases, TrackedNode};
 use crate::{Moment, with_margin};
 
-/// What the leader makes of a broker node.
+/// The state of a broker node, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// It holds a lease.
+    /// The node holds a lease.
     Fresh,
-    /// Its lease is over, its grace is not; or an earlier leader may have granted it one.
+    /// The lease has expired but the grace period has not, or a previous leader may have granted a lease.
     Stale,
-    /// Lease and grace are over: it serves nobody.
+    /// The lease and grace period have expired, so the node serves no clients.
     Fenced,
-    /// It said farewell, or has never asked for a lease.
+    /// The node has sent a farewell, or has never requested a lease.
     Gone,
 }
 
 impl NodeState {
-    /// Its name on the wire.
+    /// Returns the name used in the API.
     pub fn name(self) -> &'static str {
         match self {
             NodeState::Fresh => "fresh",
@@ -32,41 +32,41 @@ impl NodeState {
     }
 }
 
-/// A node's lease, for people.
+/// The lease status of one node, for administrators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeLease {
-    /// Which node.
+    /// The node id.
     pub node: u64,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// What the leader makes of it.
+    /// The node's state, as seen by the leader.
     pub state: NodeState,
-    /// The last revision that it acknowledged.
+    /// The last revision that the node acknowledged.
     pub revision: u64,
-    /// Its sessions, at its last renewal.
+    /// The node's session count at its last renewal.
     pub sessions: u64,
-    /// The end of its lease, while it has one.
+    /// The lease expiry, if the node holds a lease.
     pub until: Option<Moment>,
 }
 
 impl Leases {
-    /// Every known node.
+    /// Returns the status of every known node.
     pub fn status(&self, now: Moment) -> Vec<NodeLease> {
         self.nodes.iter().map(|(&id, node)| self.node_status(id, node, now)).collect()
     }
 
-    fn node_status(&self, id: u64, node: &Node, now: Moment) -> NodeLease {
+    fn node_status(&self, id: u64, node: &TrackedNode, now: Moment) -> NodeLease {
         let last = node.incarnations.iter().max_by_key(|process| process.acknowledged);
         let until = node.incarnations.iter().flat_map(|process| process.lease_ends(u64::MAX)).max();
-        let over = self.over(now, node);
+        let grace_expiry = self.grace_expiry(now, node);
         let state = match until {
             Some(end) if now < end => NodeState::Fresh,
             None if node.incarnations.iter().all(|process| process.ended)
-                && over.is_none_or(|end| end <= now) =>
+                && grace_expiry.is_none_or(|end| end <= now) =>
             {
                 NodeState::Gone
             }
-            _ if over.is_none_or(|end| now < end) => NodeState::Stale,
+            _ if grace_expiry.is_none_or(|end| now < end) => NodeState::Stale,
             _ => NodeState::Fenced,
         };
         NodeLease {
@@ -79,8 +79,9 @@ impl Leases {
         }
     }
 
-    /// When the last lease and grace of `node` are over. `None`: nothing bounds them.
-    fn over(&self, now: Moment, node: &Node) -> Option<Moment> {
+    /// Returns when the last lease of `node` and its grace period expire, or `None` if the grace period is
+    /// unbounded.
+    fn grace_expiry(&self, now: Moment, node: &TrackedNode) -> Option<Moment> {
         let grace_end = |end: Moment, grace| match grace {
             StaleGrace::Bounded(grace) => Some(end + with_margin(grace)),
             StaleGrace::Never => None,
@@ -94,29 +95,34 @@ impl Leases {
         presumed.into_iter().chain(processes).try_fold(node.since, |latest, end| Some(latest.max(end?)))
     }
 
-    /// Nodes that serve nobody any more: their lease and grace have been over for `time`. Where a later node has the same
-    /// name, the lease decides alone, because a broker that starts again joins as a new node.
+    /// Returns the nodes whose lease and grace period expired more than `time` ago.
+    ///
+    /// If a newer node has the same name, the grace period is ignored, because a restarted broker joins as a
+    /// new node.
     pub fn absent(&self, now: Moment, time: Duration) -> Vec<u64> {
         let latest: BTreeMap<&str, u64> =
             self.nodes.iter().map(|(&id, node)| (node.name.as_str(), id)).collect();
-        let long_over = |end: Moment| end.saturating_add(time) < now;
-        let is_absent = |&(id, node): &(&u64, &Node)| {
+        let long_expired = |end: Moment| end.saturating_add(time) < now;
+        let is_absent = |&(id, node): &(&u64, &TrackedNode)| {
             let replaced = latest.get(node.name.as_str()).is_some_and(|latest| latest > id);
-            self.over(now, node).is_some_and(long_over) || (replaced && long_over(self.lease_over(now, node)))
+            self.grace_expiry(now, node).is_some_and(long_expired)
+                || (replaced && long_expired(self.lease_expiry(now, node)))
         };
         self.nodes.iter().filter(is_absent).map(|(&id, _)| id).collect()
     }
 
-    /// When the last lease of `node` is over, its grace not counted.
-    fn lease_over(&self, now: Moment, node: &Node) -> Moment {
+    /// Returns when the last lease of `node` expires, excluding the grace period.
+    fn lease_expiry(&self, now: Moment, node: &TrackedNode) -> Moment {
         let processes = node.incarnations.iter().flat_map(|process| process.lease_ends(u64::MAX));
         self.presumed_lease_end(now, node).into_iter().chain(processes).fold(node.since, Moment::max)
     }
 
-    /// Nodes of which nothing was heard for `time` beyond the end of everything that they may have held.
+    /// Returns the nodes whose every possible lease and grace period expired more than `time` ago.
     pub fn forgettable(&self, now: Moment, time: Duration) -> Vec<u64> {
-        let long_over = |node: &Node| self.over(now, node).is_some_and(|end| end.saturating_add(time) < now);
-        self.nodes.iter().filter(|(_, node)| long_over(node)).map(|(&id, _)| id).collect()
+        let long_expired = |node: &TrackedNode| {
+            self.grace_expiry(now, node).is_some_and(|end| end.saturating_add(time) < now)
+        };
+        self.nodes.iter().filter(|(_, node)| long_expired(node)).map(|(&id, _)| id).collect()
     }
 }
 
@@ -131,7 +137,8 @@ mod tests {
         Moment::from_secs(seconds)
     }
 
-    /// Nodes of these names, numbered from 1, that renew once, at 1 s: 5 s of lease and 10 s of grace.
+    /// Creates nodes with these names, numbered from 1. Each renews once at 1 s, with a 5 s lease and 10 s of
+    /// grace.
     fn leased(names: &[&str]) -> Leases {
         let grace = StaleGrace::Bounded(Duration::from_secs(10));
         let mut leases = Leases::new(Terms { lease: Duration::from_secs(5), grace });
@@ -158,14 +165,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_absent_when_its_grace_is_over() {
+    fn a_node_is_absent_after_its_grace_period() {
         let leases = leased(&["a", "b"]);
         assert!(leases.absent(s(17), AFTER).is_empty());
         assert_eq!(leases.absent(s(19), AFTER), [1, 2]);
     }
 
     #[test]
-    fn a_node_that_started_again_is_absent_under_its_old_number() {
+    fn the_old_id_of_a_restarted_node_is_absent() {
         let mut leases = leased(&["a", "a"]);
         assert!(leases.absent(s(5), AFTER).is_empty(), "two may share a name");
         renew(&mut leases, s(5), 2);

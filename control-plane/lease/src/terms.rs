@@ -1,19 +1,20 @@
-//! The settings that bound a lease, and those that were in force before.
+//! The lease settings, current and past.
 use std::time::Duration;
 
 use revoq_credentials::{Settings, StaleGrace};
 
 use crate::{Moment, with_margin};
 
-/// Changes of the settings that are remembered one by one; older ones are merged to their worst.
+/// Maximum number of past settings kept individually. Older ones are merged by taking the longest lease and
+/// grace.
 const PAST_MAX: usize = 32;
 
-/// What bounds a lease.
+/// The settings that bound a lease. Not related to Raft terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
     /// How long a grant keeps a view fresh.
     pub lease: Duration,
-    /// How long sessions may outlive that.
+    /// How long sessions may continue after the lease has expired.
     pub grace: StaleGrace,
 }
 
@@ -23,29 +24,32 @@ impl From<&Settings> for Terms {
     }
 }
 
-/// Terms that a broker whose view is old may still go by.
+/// Superseded terms that a broker with an old view may still be using.
 #[derive(Clone, Copy, Debug)]
-struct Past {
+struct PastTerms {
     terms: Terms,
-    /// The revision that ended them; a view from there on does not hold them.
+    /// The revision that replaced these terms. A view at or after it no longer uses them.
     superseded: u64,
     /// When this replica applied that revision.
     at: Moment,
 }
 
-impl Past {
-    /// Nobody goes by these terms any more: their lease and grace are over, and the grace has a bound.
-    fn is_forgotten(&self, over: Moment) -> bool {
-        self.at < over && self.terms.grace != StaleGrace::Never
+impl PastTerms {
+    /// Returns whether no broker can still be serving under these terms. Never true if the grace period is
+    /// unbounded.
+    fn is_expired(&self, cutoff: Moment) -> bool {
+        self.at < cutoff && self.terms.grace != StaleGrace::Never
     }
 }
 
-/// The terms now and before. A broker goes by the terms of its own view, which may be older than ours: its
-/// bound is the worst of what it may know.
+/// The current and past terms.
+///
+/// A broker uses the terms in its own view, which may be older than the leader's. The leader must therefore
+/// assume the longest terms that the broker may have seen.
 #[derive(Clone, Debug)]
 pub(crate) struct TermsHistory {
     current: Terms,
-    past: Vec<Past>,
+    past: Vec<PastTerms>,
 }
 
 impl TermsHistory {
@@ -57,13 +61,13 @@ impl TermsHistory {
         self.current
     }
 
-    /// `terms` hold from `revision`, which this replica has applied `now`.
+    /// Records that `terms` apply from `revision`, which this replica applied at `now`.
     pub(crate) fn supersede(&mut self, now: Moment, revision: u64, terms: Terms) {
         self.prune(now);
         if terms == self.current {
             return;
         }
-        self.past.push(Past { terms: self.current, superseded: revision, at: now });
+        self.past.push(PastTerms { terms: self.current, superseded: revision, at: now });
         self.current = terms;
         if self.past.len() > PAST_MAX {
             let oldest = self.past.remove(0);
@@ -73,25 +77,28 @@ impl TermsHistory {
         }
     }
 
-    /// The longest grace that a broker may go by at `now` whose view is at `acknowledged` or later.
+    /// Returns the longest grace period that a broker may be using at `now`, if its view is at `acknowledged`
+    /// or later.
     pub(crate) fn grace(&self, now: Moment, acknowledged: u64) -> StaleGrace {
-        let over = self.over(now);
+        let cutoff = self.cutoff(now);
         let known =
-            self.past.iter().filter(|past| past.superseded > acknowledged && !past.is_forgotten(over));
+            self.past.iter().filter(|past| past.superseded > acknowledged && !past.is_expired(cutoff));
         known.map(|past| past.terms.grace).fold(self.current.grace, StaleGrace::max)
     }
 
-    /// The longest lease after which somebody may still be serving at `now`.
+    /// Returns the longest lease duration under which a broker may still be serving at `now`.
     pub(crate) fn lease_max(&self, now: Moment) -> Duration {
-        let over = self.over(now);
-        let known = self.past.iter().filter(|past| past.at >= over);
+        let cutoff = self.cutoff(now);
+        let known = self.past.iter().filter(|past| past.at >= cutoff);
         known.map(|past| past.terms.lease).fold(self.current.lease, Duration::max)
     }
 
-    /// Whoever was granted a lease by terms that ended before this moment has served it out, and every grace with a
-    /// bound after it. A grant by terms of the past was asked for before `at`; its broker may have learned of another
-    /// grace since.
-    fn over(&self, now: Moment) -> Moment {
+    /// Returns a cutoff time: any lease granted under terms superseded before it has expired, along with any
+    /// bounded grace period.
+    ///
+    /// Such a lease was requested before [`PastTerms::at`], but the broker may have learned a different grace
+    /// period since. The cutoff therefore combines the longest lease with the longest grace period.
+    fn cutoff(&self, now: Moment) -> Moment {
         let mut longest = (self.current.lease, Duration::ZERO);
         for terms in self.past.iter().map(|past| past.terms).chain([self.current]) {
             longest.0 = longest.0.max(terms.lease);
@@ -102,10 +109,10 @@ impl TermsHistory {
         now.saturating_sub(with_margin(longest.0.saturating_add(longest.1)))
     }
 
-    /// Forgets terms that nobody can go by any more.
+    /// Drops the terms that no broker can still be using.
     fn prune(&mut self, now: Moment) {
-        let over = self.over(now);
-        self.past.retain(|past| !past.is_forgotten(over));
+        let cutoff = self.cutoff(now);
+        self.past.retain(|past| !past.is_expired(cutoff));
     }
 }
 
@@ -120,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worst_that_a_view_may_know() {
+    fn the_longest_terms_that_a_view_may_use_apply() {
         let mut history = TermsHistory::new(terms(5, 300));
         history.supersede(SECOND, 10, terms(60, 1));
         history.supersede(SECOND * 2, 20, terms(5, 2));
@@ -135,12 +142,12 @@ mod tests {
     }
 
     #[test]
-    fn terms_that_nobody_can_go_by_do_not_wait_for_the_next_change() {
+    fn past_terms_expire_without_another_change() {
         let mut history = TermsHistory::new(terms(5, 300));
         history.supersede(SECOND, 10, terms(5, 2));
-        let over = SECOND + with_margin(SECOND * 305);
-        assert_eq!(history.grace(over, 0), StaleGrace::Bounded(SECOND * 300));
-        assert_eq!(history.grace(over + SECOND, 0), StaleGrace::Bounded(SECOND * 2));
+        let cutoff = SECOND + with_margin(SECOND * 305);
+        assert_eq!(history.grace(cutoff, 0), StaleGrace::Bounded(SECOND * 300));
+        assert_eq!(history.grace(cutoff + SECOND, 0), StaleGrace::Bounded(SECOND * 2));
     }
 
     #[test]
@@ -152,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn never_keeps_no_lease_alive() {
+    fn unbounded_grace_does_not_extend_a_past_lease() {
         let mut history = TermsHistory::new(Terms { lease: SECOND * 60, grace: StaleGrace::Never });
         history.supersede(SECOND, 10, terms(5, 10));
         assert_eq!(history.lease_max(SECOND * 70), SECOND * 60);
@@ -161,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn never_is_forgotten_only_by_an_ack() {
+    fn unbounded_grace_applies_until_its_replacement_is_acknowledged() {
         let mut history = TermsHistory::new(Terms { lease: SECOND, grace: StaleGrace::Never });
         history.supersede(SECOND, 10, terms(1, 1));
         history.supersede(SECOND * 10_000, 20, terms(1, 2));
@@ -170,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_and_never_better_than_true() {
+    fn the_history_is_bounded_and_stays_conservative() {
         let mut history = TermsHistory::new(terms(1, 1_000_000));
         for revision in 1..=100_u64 {
             let grace = 1 + u32::try_from(revision).expect("small") % 2;

@@ -1,6 +1,6 @@
-//! What is checked: sizes, features, and what is deliberately wrong.
+//! Model configurations: sizes, optional features and injected faults.
 
-/// Revisions and ticks, small.
+/// A revision, term or number of ticks.
 pub(crate) type Small = u8;
 
 /// `stale_grace`, in ticks.
@@ -10,85 +10,86 @@ pub(crate) enum Grace {
     Never,
 }
 
-/// What is deliberately wrong. Each is a rule of the code, left out.
+/// A deliberately injected bug. Each one disables a rule that the real code follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
-    /// Grants are given on the leader's own word: `LeaseKeeper::serve` without `prove_leadership`.
+    /// Leases are granted without a quorum: `LeaseKeeper::serve` skips `prove_leadership`.
     NoQuorum,
     /// `Watcher::next_grant` does not wait for the events up to the grant's commit index.
     GrantOvertakes,
-    /// `Leases::elected` presumes nothing.
+    /// `Leases::elected` does not presume that nodes hold leases.
     OldLeasesForgotten,
-    /// The broker's clock lags by a tick more than `with_margin` adds.
+    /// The broker's clock lags by one tick more than `with_margin` allows.
     ClockBeyondMargin,
-    /// `Leases::covers` is not asked: whoever believes to lead answers fences of all that it applied.
+    /// `Leases::covers` is not checked: a replica that believes it is the leader evaluates the fence of any
+    /// revision that it has applied.
     DeposedAnswers,
-    /// `apply::events` acknowledges the view, not the sweep.
+    /// `apply::events` acknowledges after updating the view, but before shutting the gates.
     AckBeforeSweep,
-    /// `Freshness::grant` counts from the receipt of the grant.
+    /// `Freshness::grant` measures the lease from the receipt of the grant.
     FreshFromReceipt,
-    /// `lease::watch` alone looks at the clock, not the packet path (`Connection::shut_by`).
+    /// Only `lease::watch` checks for expiry. The packet path (`Connection::shut_by`) does not.
     TimerOnly,
-    /// `Leases::standing` leaves the grace out.
+    /// `Leases::standing` ignores the grace period.
     GraceForgotten,
-    /// `Incarnation::lease_ends` leaves out renewals whose proof is not done.
+    /// `Incarnation::lease_ends` ignores renewals whose proof is still in progress.
     UnprovenForgotten,
-    /// `Leases::acknowledge` ends every other process of the node, whenever it was seen alive.
+    /// `Leases::acknowledge` ends all other processes of the node, regardless of when they were seen alive.
     AckEndsAnyOther,
-    /// The node's next process starts while the one before it still serves.
+    /// A node's next process starts while its predecessor is still serving.
     ProcessesOverlap,
     /// `Watcher::grant` does not compare incarnations.
     GrantOfAnotherProcess,
-    /// Each watch stream of a process numbers its renewals from 1.
+    /// Each watch stream of a process restarts the renewal sequence at 1.
     SequenceOfStream,
-    /// `Leases::renew` queues a renewal again that waits already.
+    /// `Leases::renew` queues a renewal that is already pending.
     DuplicateQueued,
-    /// `Leases::led` takes a proof that was begun in an earlier leadership of this replica.
+    /// `Leases::led` accepts a proof that started in an earlier term of this replica.
     EarlierProofCounts,
-    /// `Leases::led` takes a proof of a leadership that the keeper has not heard of yet.
+    /// `Leases::led` accepts a proof from a term that the keeper has not learned of yet.
     LaterProofCounts,
 }
 
 impl Fault {
-    /// It lets a deposed leader do more than count down.
-    pub(crate) fn is_of_deposed(self) -> bool {
+    /// Returns whether the fault lets a deposed leader do more than wait for leases to expire.
+    pub(crate) fn empowers_deposed_leader(self) -> bool {
         matches!(self, Fault::NoQuorum | Fault::DeposedAnswers | Fault::LaterProofCounts)
     }
 }
 
-/// One configuration.
+/// The parameters of one model check.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Config {
-    /// Broker nodes, 1 or 2.
+    /// Number of broker nodes, 1 or 2.
     pub(crate) brokers: usize,
-    /// Unanswered renewals of one process, 1 or 2.
+    /// Maximum number of outstanding renewals per process, 1 or 2.
     pub(crate) renewals: usize,
-    /// Ticks that a grant is good for.
+    /// Lease duration in ticks.
     pub(crate) lease: Small,
     pub(crate) grace: Grace,
-    /// Ticks that the leader adds: `with_margin`.
+    /// The leader's margin in ticks: `with_margin`.
     pub(crate) margin: Small,
-    /// The broker's clock lags the leader's by so many ticks at most over lease and grace, and by `lag_min` at least.
+    /// Over one lease and grace period, the broker's clock lags the leader's by `lag_min..=lag_max` ticks.
     pub(crate) lag_min: Small,
     pub(crate) lag_max: Small,
-    /// Committed revisions that no fence has completed for, at most.
+    /// Maximum number of committed revisions whose fence is incomplete.
     pub(crate) window: Small,
-    /// Acks reach each leader at any time or never; else at once.
+    /// Acks may reach each leader late or never. Otherwise they arrive immediately.
     pub(crate) acks_late: bool,
-    /// Processes of brokers are killed, or say farewell, and come back.
+    /// Broker processes may be killed or shut down gracefully, and then restart.
     pub(crate) restarts: bool,
-    /// A proof of leadership takes time, in which everything else goes on, and may fail.
+    /// Leadership proofs take time, interleave with other steps, and may fail.
     pub(crate) proofs_late: bool,
-    /// The third replica may not have heard of the last election.
+    /// The third replica may miss an election.
     pub(crate) votes: bool,
-    /// Remember what each broker went through, for what must be reachable.
+    /// Record each broker's history, for the reachability properties.
     pub(crate) track: bool,
     pub(crate) fault: Fault,
 }
 
 impl Config {
-    /// Two brokers; everything else as small as it says something.
+    /// Two brokers, with every other parameter at its smallest meaningful value.
     pub(crate) const MAIN: Config = Config {
         brokers: 2,
         renewals: 1,
@@ -110,15 +111,16 @@ impl Config {
         self.fault == fault
     }
 
-    /// For how many ticks the leader counts a lease with its grace, from its receipt of the `Renew`.
-    pub(crate) fn leader_counts(&self) -> Small {
+    /// Returns the length of the lease and grace period on the leader, in ticks from its receipt of the
+    /// `Renew`.
+    pub(crate) fn leader_ticks(&self) -> Small {
         let grace = if self.has(Fault::GraceForgotten) { 0 } else { self.grace_ticks() };
         self.lease + self.margin + grace
     }
 
-    /// For how many of the leader's ticks a broker's lease and grace last, from its sending of the `Renew`, when
-    /// its clock lags by `lag` meanwhile.
-    pub(crate) fn broker_counts(&self, lag: Small) -> Small {
+    /// Returns the length of the lease and grace period on a broker whose clock lags by `lag`, in leader
+    /// ticks from the sending of the `Renew`.
+    pub(crate) fn broker_ticks(&self, lag: Small) -> Small {
         self.lease + self.grace_ticks() + lag
     }
 
@@ -126,7 +128,7 @@ impl Config {
         self.lag_max + Small::from(self.has(Fault::ClockBeyondMargin))
     }
 
-    /// Of a grace that never ends one tick is left for ever.
+    /// An unbounded grace period is modelled as one tick that never elapses.
     fn grace_ticks(&self) -> Small {
         match self.grace {
             Grace::Bounded(ticks) => ticks,
@@ -134,8 +136,8 @@ impl Config {
         }
     }
 
-    /// A tick later.
-    pub(crate) fn later(&self, left: Small) -> Small {
+    /// Returns the remaining ticks after one more tick has passed.
+    pub(crate) fn count_down(&self, left: Small) -> Small {
         match self.grace {
             Grace::Never => left.min(left.saturating_sub(1).max(1)),
             Grace::Bounded(_) => left.saturating_sub(1),

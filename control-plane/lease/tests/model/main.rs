@@ -1,43 +1,52 @@
-//! Lease, watch and fence, checked exhaustively: every state that small configurations can reach.
+//! An exhaustive model check of leases, the watch stream and fences, over every reachable state of small
+//! configurations.
 //!
-//! Stands for `revoq_lease::Leases` and `Freshness`, `control/src/lease` (keeper, fences), `control/src/watch`
-//! (watcher, outbound), `Group::prove_leadership`, and the broker's `watch` (stream, apply). Each field and step names
-//! what it stands for. `src/model.rs` walks at random through the real account; this is its abstract counterpart.
+//! It models `revoq_lease::Leases` and `Freshness`, `control/src/lease` (keeper, fences), `control/src/watch`
+//! (watcher, outbound), `Group::prove_leadership`, and the broker's `watch` (stream, apply). Each field and
+//! step names the code that it models. This is the abstract counterpart of `src/model.rs`, which runs random
+//! walks over the real code.
 //!
-//! The invariant: after the fence of r completed, no broker lets through whom r denied. 3 replicas, 2 brokers (some
-//! features with 1: another broker only holds fences back), crashes, leader changes without end, messages that are
-//! lost, late, twice or out of order, processes that are stopped (they take no step while time passes).
+//! The invariant: once the fence of a revision is complete, no broker serves a client that the revision
+//! denies.
 //!
-//! What keeps it finite and loses nothing:
+//! The model has 3 replicas and 2 brokers. Some features are checked with 1 broker, since a second can only
+//! delay fences. It includes crashes, unlimited leader changes, messages that are lost, delayed, duplicated
+//! or reordered, and paused processes, which take no step while time passes.
 //!
-//! - Revisions and terms are only compared, so they are renumbered; those before the last fence are one. At most
-//!   `window` revisions are unfenced at a time. Every entry of the log denies somebody.
-//! - A broker that can have a session of the denied has one. What a clock does within its margin shows only in when a
-//!   lease is over: how far it lags is drawn when the renewal is sent; the slowest clock serves longest.
-//! - A fence completes, and a leader proves itself, as soon as it can: later would complete less.
-//! - A message stays in the network until it is useless: that covers loss, delay, repetition and order.
-//! - A deposed leader grants nothing; what it would only count longer is dropped. So is a renewal that nobody waits for.
+//! These reductions keep the state space finite without hiding a violation:
 //!
-//! Not in it: joins and removals of nodes, changes of settings, and the limits on holds and processes.
-mod account;
+//! - Revisions and terms are only compared, so they are renumbered, and revisions before the last fence are
+//!   merged. At most `window` revisions are unfenced at a time. Every log entry denies some client.
+//! - A broker that could have a session of a denied client is assumed to have one.
+//! - Clock drift within the margin affects only when a lease expires, so the lag is chosen when the renewal
+//!   is sent. The slowest clock serves longest.
+//! - Fences complete and leaders prove their leadership as early as possible, because a delay would only
+//!   complete fewer fences.
+//! - A message stays in the network until it can have no effect. This covers loss, delay, duplication and
+//!   reordering.
+//! - A deposed leader grants nothing, so state that would only make it wait longer is dropped. So is any
+//!   renewal that no broker is waiting for.
+//!
+//! Not modelled: nodes joining or being removed, changes of settings, and the limits on leases and processes.
 mod config;
-mod normal;
+mod normalize;
 mod protocol;
 mod steps;
+mod tracker;
 mod world;
 
 use config::{Config, Fault, Grace};
-use protocol::{CUT, Protocol, Reachable};
+use protocol::{INVARIANT, Protocol, Reachable};
 use stateright::{Checker, HasDiscoveries, Model};
-use world::{Past, REPLICAS, World};
+use world::{History, REPLICAS, World};
 
-/// Checks every state. There is no cut-off: the search ends when there is no state left.
+/// Checks every reachable state. The search has no depth or size limit.
 fn check(name: &str, config: Config, reachable: &'static [Reachable]) {
     let checker = Protocol { config, reachable }.checker().spawn_bfs().join();
     let (states, steps, depth) = (checker.unique_state_count(), checker.state_count(), checker.max_depth());
     println!("{name}: {states} states, {steps} steps, depth {depth}");
     assert!(checker.is_done() && states > 1_000, "{name}: only {states} states");
-    if let Some(path) = checker.discovery(CUT) {
+    if let Some(path) = checker.discovery(INVARIANT) {
         panic!("{name}: {path}");
     }
     checker.assert_properties();
@@ -47,41 +56,41 @@ fn is_long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
-/// Fails unless the fault leads to a counterexample.
-fn find(config: Config) {
+/// Asserts that the injected fault produces a counterexample.
+fn assert_counterexample(config: Config) {
     let checker = Protocol { config, reachable: &[] }
         .checker()
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
         .join();
     let states = checker.unique_state_count();
-    let path = checker.discovery(CUT);
+    let path = checker.discovery(INVARIANT);
     let path = path.unwrap_or_else(|| panic!("{:?} is not found in {states} states", config.fault));
     println!("{:?}: a counterexample of {} steps", config.fault, path.clone().into_actions().len());
     println!("{path}");
 }
 
-const ONE: Config = Config { brokers: 1, ..Config::MAIN };
-const LATE: Config = Config { proofs_late: true, ..ONE };
-const RESTARTS: Config = Config { restarts: true, ..ONE };
+const ONE_BROKER: Config = Config { brokers: 1, ..Config::MAIN };
+const LATE_PROOFS: Config = Config { proofs_late: true, ..ONE_BROKER };
+const RESTARTS: Config = Config { restarts: true, ..ONE_BROKER };
 
 const TRACKED: &[Reachable] = &[
     ("a fence is complete by acks, and the broker serves", |_, world| {
         world.fenced > 0 && world.fenced == world.log && world.brokers[0].fresh > 0
     }),
     ("a fence is complete by expiry, and the broker is cut off", |_, world| {
-        world.brokers[0].past == Past::Fenced
+        world.brokers[0].history == History::Fenced
     }),
-    ("it serves again", |_, world| world.brokers[0].past == Past::Healed),
+    ("it serves again", |_, world| world.brokers[0].history == History::Healed),
     ("two leader changes", |_, world| world.elections == 3 && world.brokers[0].fresh > 0),
 ];
 
-/// Everything has run out, and still the fence of the last revision is not complete.
+/// Returns whether all leases have expired but the fence of the last revision is still incomplete.
 fn is_unconfirmed(protocol: &Protocol, world: &World) -> bool {
     let leads = |replica: usize| {
         world.is_current(replica)
-            && world.replicas[replica].account.is_some_and(|account| {
-                !account.completes(world.log, &protocol.config) && account.nodes[0].presumed == 0
+            && world.replicas[replica].tracker.is_some_and(|tracker| {
+                !tracker.completes(world.log, &protocol.config) && tracker.nodes[0].presumed == 0
             })
     };
     world.brokers[0].fresh == 1 && world.brokers[0].swept < world.log && (0..REPLICAS).any(leads)
@@ -98,42 +107,42 @@ fn two_brokers_with_grace() {
 }
 
 #[test]
-fn without_a_bound_a_fence_stays_unconfirmed() {
+fn with_unbounded_grace_a_fence_stays_unconfirmed() {
     let unconfirmed: &[Reachable] = &[("a fence stays unconfirmed", is_unconfirmed)];
-    check("grace without end", Config { grace: Grace::Never, acks_late: true, ..ONE }, unconfirmed);
+    check("unbounded grace", Config { grace: Grace::Never, acks_late: true, ..ONE_BROKER }, unconfirmed);
 }
 
 #[test]
-fn what_must_be_reachable_is() {
-    check("tracked", Config { track: true, acks_late: true, lag_min: 0, ..ONE }, TRACKED);
+fn expected_states_are_reachable() {
+    check("tracked", Config { track: true, acks_late: true, lag_min: 0, ..ONE_BROKER }, TRACKED);
 }
 
 #[test]
-fn votes_that_not_all_have_heard_of() {
-    check("votes", Config { votes: true, acks_late: true, ..ONE }, &[]);
+fn a_replica_misses_an_election() {
+    check("votes", Config { votes: true, acks_late: true, ..ONE_BROKER }, &[]);
 }
 
 #[test]
 fn two_renewals_in_flight() {
-    check("two renewals", Config { renewals: 2, ..ONE }, &[]);
+    check("two renewals", Config { renewals: 2, ..ONE_BROKER }, &[]);
 }
 
 #[test]
 fn proofs_that_take_time_and_fail() {
-    check("late proofs", LATE, &[]);
+    check("late proofs", LATE_PROOFS, &[]);
 }
 
 #[test]
-fn processes_that_are_killed_or_say_farewell() {
+fn processes_that_crash_or_shut_down() {
     check("restarts", RESTARTS, &[]);
 }
 
 #[test]
-fn the_larger_ones() {
+fn larger_configurations() {
     if is_long() {
         check("two brokers, late acks", Config { acks_late: true, ..Config::MAIN }, &[]);
         check("restarts, late acks", Config { acks_late: true, ..RESTARTS }, &[]);
-        check("late proofs of two renewals", Config { renewals: 2, ..LATE }, &[]);
+        check("late proofs of two renewals", Config { renewals: 2, ..LATE_PROOFS }, &[]);
     }
 }
 
@@ -141,27 +150,27 @@ macro_rules! faults {
     ($($name:ident: $fault:ident in $config:expr;)*) => { $(
         #[test]
         fn $name() {
-            find(Config { fault: Fault::$fault, ..$config });
+            assert_counterexample(Config { fault: Fault::$fault, ..$config });
         }
     )* };
 }
 
 faults! {
-    fault_no_quorum: NoQuorum in ONE;
-    fault_grant_overtakes_its_events: GrantOvertakes in ONE;
-    fault_old_leases_forgotten: OldLeasesForgotten in ONE;
-    fault_clock_beyond_the_margin: ClockBeyondMargin in ONE;
-    fault_deposed_leader_answers: DeposedAnswers in ONE;
-    fault_ack_before_the_sweep: AckBeforeSweep in ONE;
-    fault_fresh_from_receipt: FreshFromReceipt in ONE;
-    fault_clock_looked_at_by_a_timer_only: TimerOnly in ONE;
-    fault_grace_forgotten: GraceForgotten in Config { grace: Grace::Bounded(1), ..ONE };
-    fault_unproven_forgotten: UnprovenForgotten in LATE;
+    fault_no_quorum: NoQuorum in ONE_BROKER;
+    fault_grant_overtakes_its_events: GrantOvertakes in ONE_BROKER;
+    fault_old_leases_forgotten: OldLeasesForgotten in ONE_BROKER;
+    fault_clock_beyond_the_margin: ClockBeyondMargin in ONE_BROKER;
+    fault_deposed_leader_answers: DeposedAnswers in ONE_BROKER;
+    fault_ack_before_the_sweep: AckBeforeSweep in ONE_BROKER;
+    fault_fresh_from_receipt: FreshFromReceipt in ONE_BROKER;
+    fault_expiry_checked_only_by_a_timer: TimerOnly in ONE_BROKER;
+    fault_grace_forgotten: GraceForgotten in Config { grace: Grace::Bounded(1), ..ONE_BROKER };
+    fault_unproven_forgotten: UnprovenForgotten in LATE_PROOFS;
     fault_ack_ends_any_other: AckEndsAnyOther in RESTARTS;
     fault_processes_overlap: ProcessesOverlap in RESTARTS;
     fault_grant_of_another_process: GrantOfAnotherProcess in RESTARTS;
-    fault_sequence_of_the_stream: SequenceOfStream in ONE;
-    fault_duplicate_queued: DuplicateQueued in LATE;
+    fault_sequence_of_the_stream: SequenceOfStream in ONE_BROKER;
+    fault_duplicate_queued: DuplicateQueued in LATE_PROOFS;
     fault_earlier_proof_counts: EarlierProofCounts in RESTARTS;
-    fault_later_proof_counts: LaterProofCounts in ONE;
+    fault_later_proof_counts: LaterProofCounts in ONE_BROKER;
 }

@@ -1,19 +1,19 @@
-//! The model as the checker sees it: what can happen in a state, and what must hold.
+//! The `stateright` model: the steps enabled in each state, and the properties to check.
 use stateright::{Model, Property};
 
-use crate::account::Asked;
 use crate::config::{Config, Fault};
 use crate::steps::Step;
+use crate::tracker::RenewalId;
 use crate::world::{REPLICAS, World};
 
-/// The invariant.
-pub(crate) const CUT: &str = "after a fence no broker lets through whom it denied";
+/// The name of the safety invariant.
+pub(crate) const INVARIANT: &str = "no broker serves a denied client after the fence";
 
-/// The model of one configuration.
+/// The model for one configuration.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Protocol {
     pub(crate) config: Config,
-    /// What must be reachable.
+    /// States that must be reachable.
     pub(crate) reachable: &'static [Reachable],
 }
 
@@ -24,23 +24,23 @@ impl Protocol {
         let config = &self.config;
         let others = (0..REPLICAS).filter(|voter| *voter != replica);
         steps.extend(others.map(|voter| Step::Elect { replica, voter }));
-        steps.extend([Step::Notice(replica), Step::Crash(replica)]);
+        steps.extend([Step::NotifyKeeper(replica), Step::Crash(replica)]);
         if config.votes {
-            steps.push(Step::Hear(replica));
+            steps.push(Step::LearnTerm(replica));
         }
         if config.proofs_late {
             steps.extend([Step::Begin, Step::Confirm, Step::Finish, Step::Fail].map(|step| step(replica)));
         }
         if config.has(Fault::EarlierProofCounts) {
-            steps.extend([Step::Settle(replica), Step::Enter(replica)]);
+            steps.extend([Step::Settle(replica), Step::RecordProof(replica)]);
         }
-        let Some(account) = world.replicas[replica].account else { return };
-        for asked in Asked::all().filter(|asked| asked.broker < config.brokers) {
-            if world.brokers[asked.broker].renewals[asked.process][asked.slot].is_some() {
-                steps.push(Step::Receive { replica, asked });
+        let Some(tracker) = world.replicas[replica].tracker else { return };
+        for id in RenewalId::all().filter(|id| id.broker < config.brokers) {
+            if world.brokers[id.broker].renewals[id.process][id.slot].is_some() {
+                steps.push(Step::Receive { replica, id });
             }
-            if account.nodes[asked.broker].processes[asked.process].unproven[asked.slot] > 0 {
-                steps.push(Step::Prove { replica, asked });
+            if tracker.nodes[id.broker].processes[id.process].pending[id.slot] > 0 {
+                steps.push(Step::Prove { replica, id });
             }
         }
         for broker in 0..config.brokers {
@@ -48,7 +48,7 @@ impl Protocol {
                 steps.push(Step::Ack { broker, replica });
             }
             if config.restarts {
-                steps.push(Step::LastWord { broker, replica });
+                steps.push(Step::LastAck { broker, replica });
             }
         }
     }
@@ -87,13 +87,13 @@ impl Model for Protocol {
     fn next_state(&self, world: &World, step: Step) -> Option<World> {
         let mut next = world.step(step, &self.config)?;
         next.settle(&self.config);
-        let next = next.normal(&self.config);
+        let next = next.normalized(&self.config);
         (next != *world).then_some(next)
     }
 
     fn properties(&self) -> Vec<Property<Protocol>> {
         let reachable = self.reachable.iter().map(|(name, holds)| Property::sometimes(name, *holds));
-        std::iter::once(Property::always(CUT, |_, world: &World| !world.is_violated()))
+        std::iter::once(Property::always(INVARIANT, |_, world: &World| !world.is_violated()))
             .chain(reachable)
             .collect()
     }

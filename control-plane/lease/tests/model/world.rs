@@ -1,70 +1,74 @@
-//! The state.
-use crate::account::{Account, BROKERS_MAX, RENEWALS_MAX};
+//! The model's state.
 use crate::config::{Config, Fault, Small};
+use crate::tracker::{BROKERS_MAX, RENEWALS_MAX, Tracker};
 
 pub(crate) const REPLICAS: usize = 3;
 
-/// A `Renew` that was sent and its grant, if one is on its way: `Stream::renewals` at the broker, `Watcher` at the
-/// replica between. It stays: it may arrive anywhere, at any time, more than once, or never.
+/// A `Renew` that has been sent, and its grant if one is in flight: `Stream::renewals` on the broker, and
+/// `Watcher` on the relaying replica. It stays in the network, so it may arrive at any replica, at any time,
+/// repeatedly or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Renewal {
-    /// Ticks until a lease that counts from its sending is over, with its grace.
+    /// Remaining ticks of the lease and grace period, measured from when the renewal was sent.
     pub(crate) left: Small,
-    /// The commit index of the grant, `Granted::commit`; of several the least.
+    /// The commit index of the grant, `Granted::commit`. If there are several grants, the lowest.
     pub(crate) grant: Option<Small>,
 }
 
-/// What a broker went through, if that is tracked.
+/// A broker's history, recorded if `Config::track` is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Past {
+pub(crate) enum History {
     #[default]
     Nothing,
-    /// It has served.
+    /// The broker has served clients.
     Served,
-    /// It has served, and was fenced by expiry while it was cut off.
+    /// The broker has served clients, and was then fenced by expiry while partitioned.
     Fenced,
-    /// And serves again, at the revision that it lacked.
+    /// After being fenced, the broker caught up and serves again.
     Healed,
 }
 
-/// A broker node with its present process: `broker::node::Node`.
+/// A broker node and its current process: `broker::node::Node`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Broker {
     /// `View::revision`.
     pub(crate) view: Small,
-    /// The gates are shut for all up to here: `apply::events` has swept the registry.
+    /// The gates are shut for all revisions up to this one: `apply::events` has swept the registry.
     pub(crate) swept: Small,
-    /// `Freshness`: ticks until lease and grace are over. While there are some the device that is denied next has a
-    /// session: it has had all the time to open one.
+    /// `Freshness`: the remaining ticks of the lease and grace period. While any remain, the next device to
+    /// be denied is assumed to have a session, since it has had time to open one.
     pub(crate) fresh: Small,
-    /// The renewals of the present process, and of the one before it.
+    /// The renewals of the current process and of its predecessor.
     pub(crate) renewals: [[Option<Renewal>; RENEWALS_MAX]; 2],
-    /// The last ack of the process before, and whether it was a farewell: it may arrive late.
-    pub(crate) last_word: Option<(Small, bool)>,
-    /// With a fault: sessions are open although `fresh` is over, until the timer finds out.
+    /// The predecessor's last ack, and whether it was a farewell. It may arrive late.
+    pub(crate) last_ack: Option<(Small, bool)>,
+    /// Fault only: sessions stay open after `fresh` has expired, until the timer notices.
     pub(crate) unnoticed: bool,
-    /// With a fault: the process before lives on, swept so far and fresh so long.
+    /// Fault only: the `swept` and `fresh` values of a predecessor that is still running.
     pub(crate) overlap: (Small, Small),
-    pub(crate) past: Past,
+    pub(crate) history: History,
 }
 
 impl Broker {
-    /// It lets somebody through whom a revision after this one denies, up to which its gates are shut.
-    /// `Node::is_lapsed` is asked for each packet: a process that was stopped looks at its clock first.
+    /// Returns the `swept` revision of each process that is serving. Such a process may serve clients that
+    /// later revisions deny.
+    ///
+    /// `Node::is_lapsed` is checked for every packet, so a process that was paused checks its clock before it
+    /// serves.
     pub(crate) fn serves_at(&self) -> impl Iterator<Item = Small> {
-        let present = (self.fresh > 0 || self.unnoticed).then_some(self.swept);
+        let current = (self.fresh > 0 || self.unnoticed).then_some(self.swept);
         let overlap = (self.overlap.1 > 0).then_some(self.overlap.0);
-        present.into_iter().chain(overlap)
+        current.into_iter().chain(overlap)
     }
 }
 
 impl Broker {
     fn track(&mut self, fenced: Small) {
-        self.past = match self.past {
-            Past::Nothing if self.fresh > 0 => Past::Served,
-            Past::Served if self.fresh == 0 && self.swept < fenced => Past::Fenced,
-            Past::Fenced if self.fresh > 0 => Past::Healed,
-            past => past,
+        self.history = match self.history {
+            History::Nothing if self.fresh > 0 => History::Served,
+            History::Served if self.fresh == 0 && self.swept < fenced => History::Fenced,
+            History::Fenced if self.fresh > 0 => History::Healed,
+            history => history,
         };
     }
 }
@@ -72,71 +76,71 @@ impl Broker {
 /// A replica of the control plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Replica {
-    /// Raft's term, by its rank among the three: it answers no leader of an earlier one.
+    /// The rank of the replica's Raft term among the three replicas. It rejects leaders of earlier terms.
     pub(crate) term: Small,
-    /// Raft's state is leader, in `term`: `Leadership::is_leader`.
+    /// The replica's Raft state is leader in `term`: `Leadership::is_leader`.
     pub(crate) leads: bool,
-    /// `LeaseKeeper`'s account, while it believes to lead.
-    pub(crate) account: Option<Account>,
-    /// With a fault: the commit index of a proof that `LeaseKeeper::settle` has yet to enter.
+    /// The tracker in `LeaseKeeper`, while the keeper believes that this replica is the leader.
+    pub(crate) tracker: Option<Tracker>,
+    /// Fault only: the commit index of a proof that `LeaseKeeper::settle` has not recorded yet.
     pub(crate) settling: Option<Small>,
 }
 
-/// Everything.
+/// The complete state of the model.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct World {
-    /// The commit index. Each entry of the log denies somebody.
+    /// The commit index. Every log entry denies some client.
     pub(crate) log: Small,
-    /// The last revision whose fence was complete.
+    /// The last revision whose fence has completed.
     pub(crate) fenced: Small,
     pub(crate) replicas: [Replica; REPLICAS],
     pub(crate) brokers: [Broker; BROKERS_MAX],
-    /// Elections, if they are tracked; up to 3.
+    /// The number of elections, saturating at 3. Counted only if `Config::track` is set.
     pub(crate) elections: Small,
 }
 
 impl World {
-    /// How many replicas answer `replica`, itself included, when it asks whether it leads.
-    fn voices(&self, replica: usize) -> usize {
-        let asking = &self.replicas[replica];
-        self.replicas.iter().filter(|other| other.term <= asking.term).count()
+    /// Returns how many replicas, including itself, would confirm `replica` as the leader.
+    fn confirmations(&self, replica: usize) -> usize {
+        let leader = &self.replicas[replica];
+        self.replicas.iter().filter(|other| other.term <= leader.term).count()
     }
 
-    /// `Group::prove_leadership` succeeds.
-    pub(crate) fn proves(&self, replica: usize) -> bool {
-        self.replicas[replica].leads && self.voices(replica) > REPLICAS / 2
+    /// Returns whether `Group::prove_leadership` would succeed.
+    pub(crate) fn can_prove(&self, replica: usize) -> bool {
+        self.replicas[replica].leads && self.confirmations(replica) > REPLICAS / 2
     }
 
-    /// It does, in the term of the account.
+    /// Returns whether `Group::prove_leadership` would succeed in the tracker's term.
     pub(crate) fn is_current(&self, replica: usize) -> bool {
-        self.proves(replica) && self.replicas[replica].account.is_some_and(|account| !account.stale)
+        self.can_prove(replica) && self.replicas[replica].tracker.is_some_and(|tracker| !tracker.stale)
     }
 
-    /// Some broker lets somebody through whom the last complete fence promised to be cut everywhere.
+    /// Returns whether a broker serves a client that the last completed fence reported as cut.
     pub(crate) fn is_violated(&self) -> bool {
         self.brokers.iter().flat_map(Broker::serves_at).any(|swept| swept < self.fenced)
     }
 
-    pub(crate) fn accounts(&mut self) -> impl Iterator<Item = &mut Account> {
-        self.replicas.iter_mut().filter_map(|replica| replica.account.as_mut())
+    pub(crate) fn trackers(&mut self) -> impl Iterator<Item = &mut Tracker> {
+        self.replicas.iter_mut().filter_map(|replica| replica.tracker.as_mut())
     }
 
-    /// What follows at once from a step: proofs that the leader can have, acks that take no time, fences. Each as
-    /// early as it can be: later ones would only complete less.
+    /// Applies the immediate consequences of a step: possible leadership proofs, instant acks, and fences.
+    /// Each happens as early as possible, because a delay would only complete fewer fences.
     pub(crate) fn settle(&mut self, config: &Config) {
         for replica in 0..REPLICAS {
-            let later = config.has(Fault::LaterProofCounts) && self.proves(replica);
-            if self.is_current(replica) || later {
+            let later_proof = config.has(Fault::LaterProofCounts) && self.can_prove(replica);
+            if self.is_current(replica) || later_proof {
                 let log = self.log;
-                if let Some(account) = &mut self.replicas[replica].account {
-                    account.proven = log;
+                if let Some(tracker) = &mut self.replicas[replica].tracker {
+                    tracker.proven = log;
                 }
             }
         }
         if !config.acks_late {
             for (at, broker) in self.brokers.into_iter().enumerate().take(config.brokers) {
                 let swept = if config.has(Fault::AckBeforeSweep) { broker.view } else { broker.swept };
-                self.accounts().for_each(|account| account.acknowledge((at, 0), swept, false, config));
+                self.trackers().for_each(|tracker| tracker.acknowledge((at, 0), swept, false, config));
             }
         }
         self.fence(config);
@@ -146,12 +150,13 @@ impl World {
         }
     }
 
-    /// `Watched::look`, at every replica that believes to lead and for every revision that it may be asked for.
+    /// `Watched::look`, on every replica that believes it is the leader and for every revision that it
+    /// covers.
     fn fence(&mut self, config: &Config) {
         for replica in self.replicas {
-            let Some(account) = replica.account else { continue };
-            let covered = if config.has(Fault::DeposedAnswers) { self.log } else { account.proven };
-            while self.fenced < covered && account.completes(self.fenced + 1, config) {
+            let Some(tracker) = replica.tracker else { continue };
+            let covered = if config.has(Fault::DeposedAnswers) { self.log } else { tracker.proven };
+            while self.fenced < covered && tracker.completes(self.fenced + 1, config) {
                 self.fenced += 1;
             }
         }

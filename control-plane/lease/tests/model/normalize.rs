@@ -1,18 +1,18 @@
-//! One state for all that nothing can tell apart.
-use crate::account::{Account, Asked, Process};
+//! State normalization: maps equivalent states to one representative.
 use crate::config::{Config, Fault, Small};
+use crate::tracker::{Process, RenewalId, Tracker};
 use crate::world::{Broker, REPLICAS, World};
 
 impl World {
-    /// The representative of all states that behave as this one does.
-    pub(crate) fn normal(mut self, config: &Config) -> World {
+    /// Returns the canonical representative of all states that behave like this one.
+    pub(crate) fn normalized(mut self, config: &Config) -> World {
         self.rank_terms();
         self.drop_useless(config);
         self.renumber();
         self.sorted(config)
     }
 
-    /// Terms are only compared.
+    /// Replaces terms with their ranks, since terms are only compared.
     fn rank_terms(&mut self) {
         let terms = self.replicas.map(|replica| replica.term);
         if terms == [0; REPLICAS] {
@@ -29,30 +29,31 @@ impl World {
 
     fn drop_useless(&mut self, config: &Config) {
         for at in 0..config.brokers {
-            for asked in Asked::all().filter(|asked| asked.broker == at) {
-                if self.brokers[at].renewals[asked.process][asked.slot].is_none() {
+            for id in RenewalId::all().filter(|id| id.broker == at) {
+                if self.brokers[at].renewals[id.process][id.slot].is_none() {
                     continue;
                 }
-                if self.brokers[at].drop_useless(asked, config) && !config.restarts {
-                    self.forget(asked);
+                if self.brokers[at].drop_useless(id, config) && !config.restarts {
+                    self.forget(id);
                 }
             }
         }
         for replica in 0..REPLICAS {
             let is_current = self.is_current(replica);
             let fenced = self.fenced;
-            let Some(account) = &mut self.replicas[replica].account else { continue };
-            account.drop_useless(fenced, config);
-            if !is_current && !config.fault.is_of_deposed() {
-                account.drop_grants();
-                if account.proven <= fenced && account.proof.is_none() {
-                    self.replicas[replica].account = None;
+            let Some(tracker) = &mut self.replicas[replica].tracker else { continue };
+            tracker.drop_useless(fenced, config);
+            if !is_current && !config.fault.empowers_deposed_leader() {
+                tracker.drop_grants();
+                if tracker.proven <= fenced && tracker.proof.is_none() {
+                    self.replicas[replica].tracker = None;
                 }
             }
         }
     }
 
-    /// Revisions are only compared, and nothing distinguishes those before the last that was fenced.
+    /// Renumbers revisions. They are only compared, and those before the last fenced one are
+    /// indistinguishable.
     fn renumber(&mut self) {
         let base = self.fenced.saturating_sub(1);
         if base == 0 {
@@ -66,11 +67,11 @@ impl World {
         }
         for replica in &mut self.replicas {
             replica.settling.iter_mut().for_each(lower);
-            replica.account.iter_mut().for_each(|account| account.lower(base));
+            replica.tracker.iter_mut().for_each(|tracker| tracker.lower(base));
         }
     }
 
-    /// Replicas are alike, and brokers are.
+    /// Symmetry reduction: replicas are interchangeable, and so are brokers.
     fn sorted(mut self, config: &Config) -> World {
         self.replicas.sort_unstable();
         if config.brokers < 2 {
@@ -78,25 +79,25 @@ impl World {
         }
         let mut swapped = self;
         swapped.brokers.swap(0, 1);
-        swapped.accounts().for_each(Account::swap_nodes);
+        swapped.trackers().for_each(Tracker::swap_nodes);
         swapped.replicas.sort_unstable();
         self.min(swapped)
     }
 }
 
 impl Broker {
-    /// Drops a renewal that can extend nothing any more. True: it did.
-    fn drop_useless(&mut self, asked: Asked, config: &Config) -> bool {
+    /// Drops a renewal that can no longer extend the lease, and returns whether it did.
+    fn drop_useless(&mut self, id: RenewalId, config: &Config) -> bool {
         let swept = self.swept;
-        let Some(renewal) = &mut self.renewals[asked.process][asked.slot] else { return false };
-        // One that may be taken whatever comes.
+        let Some(renewal) = &mut self.renewals[id.process][id.slot] else { return false };
+        // The broker can already accept this grant, so its commit index no longer matters.
         renewal.grant.iter_mut().filter(|commit| **commit <= swept).for_each(|commit| *commit = 0);
         let useless = match config.fault {
             Fault::FreshFromReceipt | Fault::SequenceOfStream | Fault::GrantOfAnotherProcess => false,
-            _ => renewal.left <= if asked.process == 0 { self.fresh } else { 0 },
+            _ => renewal.left <= if id.process == 0 { self.fresh } else { 0 },
         };
         if useless {
-            self.renewals[asked.process][asked.slot] = None;
+            self.renewals[id.process][id.slot] = None;
         }
         useless
     }
@@ -104,12 +105,12 @@ impl Broker {
     fn revisions(&mut self) -> impl Iterator<Item = &mut Small> {
         let grants =
             self.renewals.iter_mut().flatten().flatten().filter_map(|renewal| renewal.grant.as_mut());
-        let last_word = self.last_word.iter_mut().map(|(acked, _)| acked);
-        [&mut self.view, &mut self.swept, &mut self.overlap.0].into_iter().chain(grants).chain(last_word)
+        let last_ack = self.last_ack.iter_mut().map(|(acked, _)| acked);
+        [&mut self.view, &mut self.swept, &mut self.overlap.0].into_iter().chain(grants).chain(last_ack)
     }
 }
 
-impl Account {
+impl Tracker {
     fn drop_useless(&mut self, fenced: Small, config: &Config) {
         for process in self.nodes.iter_mut().flat_map(|node| &mut node.processes) {
             process.merge(process.acked.max(fenced));
@@ -122,16 +123,17 @@ impl Account {
         }
     }
 
-    /// Of a leader who grants nothing any more: it answers no fence beyond its last proof.
+    /// Simplifies the tracker of a deposed leader, which grants nothing and evaluates no fence beyond its
+    /// last proof.
     fn drop_grants(&mut self) {
         self.queue = 0;
         self.proof = self.proof.filter(|proof| proof.confirmed);
         let batch = self.proof.map_or(0, |proof| proof.batch);
-        for asked in Asked::all().filter(|asked| batch & asked.bit() == 0) {
-            self.process(asked).unproven[asked.slot] = 0;
+        for id in RenewalId::all().filter(|id| batch & id.bit() == 0) {
+            self.process(id).pending[id.slot] = 0;
         }
         for process in self.nodes.iter_mut().flat_map(|node| &mut node.processes) {
-            process.holds[usize::from(self.proven)..].fill(0);
+            process.leases[usize::from(self.proven)..].fill(0);
         }
     }
 
@@ -157,6 +159,6 @@ impl Process {
         self.acked = self.acked.saturating_sub(base);
         self.registered.iter_mut().for_each(|then| *then = then.saturating_sub(base));
         self.merge(base);
-        self.holds.rotate_left(usize::from(base));
+        self.leases.rotate_left(usize::from(base));
     }
 }
