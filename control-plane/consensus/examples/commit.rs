@@ -1,6 +1,7 @@
-//! Measures what a commit costs: three replicas in this process, real gRPC on loopback, every log write flushed.
+//! Measures the cost of a commit, with three replicas in one process, gRPC over loopback, and every log write
+//! synced.
 //!
-//! `cargo run --release -p revoq-consensus --example commit -- [commits] [runs] [folder]`
+//! `cargo run --release -p revoq-consensus --example commit -- [commits] [runs] [directory]`
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,10 +16,10 @@ use tonic::transport::{Channel, Endpoint, Server};
 
 const COMMAND_BYTES: usize = 300;
 
-/// Writes the command into one row of many.
-struct Rows;
+/// A machine that writes each command to one of 10,000 rows.
+struct RowWriter;
 
-impl Machine for Rows {
+impl Machine for RowWriter {
     type Event = u64;
 
     fn apply(&self, _: &dyn Reader, index: u64, command: &Bytes) -> Result<Applied<u64>, ReadError> {
@@ -55,19 +56,20 @@ async fn main() -> Result<()> {
     println!("machine: {cores} cores, {}, {profile}", machine());
     println!("three replicas in one process, {COMMAND_BYTES}-byte commands, folder {}", base.display());
     for run in 1..=runs {
-        let folder = tempfile::tempdir_in(&base)?;
+        let dir = tempfile::tempdir_in(&base)?;
         print!("run {run}: ");
-        measure(folder.path(), commits).await?;
+        measure(dir.path(), commits).await?;
     }
     Ok(())
 }
 
-async fn measure(folder: &Path, commits: usize) -> Result<()> {
-    let fsync = time(commits.min(1000), async |_| flush_once(folder)).await?;
-    let groups = cluster(folder).await?;
+async fn measure(dir: &Path, commits: usize) -> Result<()> {
+    let fsync = time(commits.min(1000), async |_| flush_once(dir)).await?;
+    let groups = cluster(dir).await?;
     let leader = groups[0].clone();
     let follower = groups[1].clone();
-    let propose = |group: Group<Rows>| async move { group.propose(vec![7; COMMAND_BYTES]).await.map(drop) };
+    let propose =
+        |group: Group<RowWriter>| async move { group.propose(vec![7; COMMAND_BYTES]).await.map(drop) };
     time(200, async |_| Ok(propose(leader.clone()).await?)).await?;
     let alone = time(commits, async |_| Ok(propose(leader.clone()).await?)).await?;
     let forwarded = time(commits, async |_| Ok(propose(follower.clone()).await?)).await?;
@@ -78,11 +80,11 @@ async fn measure(folder: &Path, commits: usize) -> Result<()> {
     println!("       1 writer at a follower     {forwarded}");
     println!("       leadership proven          {proof}");
     println!("       read barrier, a follower   {barrier}");
-    println!("       64 writers                 {}", together(&leader, commits * 4).await?);
+    println!("       64 writers                 {}", concurrent_writers(&leader, commits * 4).await?);
     Ok(())
 }
 
-async fn together(leader: &Group<Rows>, commits: usize) -> Result<String> {
+async fn concurrent_writers(leader: &Group<RowWriter>, commits: usize) -> Result<String> {
     let since = Instant::now();
     let writers = (0..64).map(|_| {
         let leader = leader.clone();
@@ -128,22 +130,23 @@ fn summary(mut times: Vec<Duration>, total: Duration) -> String {
     )
 }
 
-/// What the disk alone costs: one small append, made durable.
-fn flush_once(folder: &Path) -> Result<()> {
+/// The baseline cost of the disk: one small append and fdatasync.
+fn flush_once(dir: &Path) -> Result<()> {
     use std::io::Write as _;
-    let path = folder.join("floor");
+    let path = dir.join("floor");
     let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path)?;
     file.write_all(&[7; 512])?;
     Ok(file.sync_data()?)
 }
 
-async fn cluster(folder: &Path) -> Result<Vec<Group<Rows>>> {
-    let mut groups: Vec<Group<Rows>> = Vec::new();
+async fn cluster(dir: &Path) -> Result<Vec<Group<RowWriter>>> {
+    let mut groups: Vec<Group<RowWriter>> = Vec::new();
     for node in 1..=3 {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?.to_string();
-        let store = Store::open(folder.join(node.to_string()))?;
-        let group = Group::start(Config::new(node, 1), &store, Arc::new(Rows), Arc::new(Plaintext)).await?;
+        let store = Store::open(dir.join(node.to_string()))?;
+        let group =
+            Group::start(Config::new(node, 1), &store, Arc::new(RowWriter), Arc::new(Plaintext)).await?;
         let router = Server::builder().add_service(service([group.clone().into()]));
         tokio::spawn(router.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
         match groups.first() {

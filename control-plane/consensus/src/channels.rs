@@ -1,4 +1,4 @@
-//! Channels to the other replicas.
+//! gRPC channels to the other replicas.
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +20,18 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 const STREAM_WINDOW: u32 = 2 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 
-/// How replicas reach each other: the process supplies identity and trust.
+/// Creates channels to other replicas. The host process implements it to supply its TLS identity and trust
+/// roots.
 pub trait Dial: Send + Sync + 'static {
-    /// A channel that connects when it is first used, and again whenever it is broken.
+    /// Returns a channel that connects on first use and reconnects after a failure.
     ///
     /// # Errors
-    /// The address makes no sense.
+    /// Fails if the address is invalid.
     fn channel(&self, address: &str) -> Result<Channel, Error>;
 }
 
-/// Sets an endpoint up for traffic between replicas: small messages at once, dead peers noticed.
+/// Configures an endpoint for replica traffic: no delay for small messages, and keepalives to detect dead
+/// peers.
 #[must_use]
 pub fn tune(endpoint: Endpoint) -> Endpoint {
     endpoint
@@ -42,7 +44,7 @@ pub fn tune(endpoint: Endpoint) -> Endpoint {
         .keep_alive_while_idle(true)
 }
 
-/// What shares a connection. Bulk has its own, so that it delays nothing.
+/// A class of traffic with its own connection, so that bulk transfers do not delay anything else.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Lane {
     Log,
@@ -50,7 +52,7 @@ pub(crate) enum Lane {
     Snapshot,
 }
 
-/// The channels of one group, made on first use.
+/// The channels of one group, created on first use.
 pub(crate) struct Channels {
     pub(crate) group: u32,
     dial: Arc<dyn Dial>,
@@ -76,14 +78,14 @@ impl Channels {
         Ok(client)
     }
 
-    /// Whether the replica there may be sent the state: one that lacks a feature in use would misread it, and for one that is away
-    /// nothing needs to be read.
+    /// Checks that a replica can receive a snapshot. One that lacks a required feature would misinterpret it,
+    /// and exporting the state for an unreachable one is wasted work.
     pub(crate) async fn probe(&self, address: &str, node: u64, timeout: Duration) -> Result<(), CallError> {
         let payload = encode(&0_u64).map_err(|e| CallError::Unsent(e.to_string()))?;
         self.call(address, node, Lane::Snapshot, Kind::Digest, payload, timeout).await.map(drop)
     }
 
-    /// One call to the group at `address`.
+    /// Sends one request to this group's replica at `address`.
     pub(crate) async fn call(
         &self,
         address: &str,
@@ -104,22 +106,22 @@ impl Channels {
     }
 }
 
-/// For calls that whoever has the address may answer.
-pub(crate) const ANYBODY: u64 = 0;
+/// The target node id of a request that any replica at the address may handle.
+pub(crate) const ANY_NODE: u64 = 0;
 
-/// Why a call was not answered.
+/// The reason why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
-    /// It was never sent.
+    /// The request was never sent.
     #[error("not reachable: {0}")]
     Unsent(String),
-    /// The peer would not do it, and has not.
+    /// The peer rejected the request without executing it.
     #[error("rejected: {0}")]
     Rejected(String),
-    /// The peer or the connection failed after it may have been sent.
+    /// The peer or the connection failed, possibly after the request was sent.
     #[error("failed: {0}")]
     Broken(String),
-    /// No answer came.
+    /// No response arrived in time.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
 }

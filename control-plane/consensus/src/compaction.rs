@@ -1,4 +1,4 @@
-//! Driver: keeps the entries of a group's log below a number of bytes.
+//! The background task that limits the size of a group's log in bytes.
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -6,41 +6,48 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::group::{Group, Inner};
+use crate::log_size::LogSize;
 use crate::machine::Machine;
-use crate::types::Types;
-use crate::volume::Volume;
+use crate::types::TypeConfig;
 
-/// After this a compaction is asked for again: nothing may have been committed that was not in the last one.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long to wait for a compaction before requesting another. A request has no effect if nothing was
+/// committed since the last compaction.
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Compacts whenever `bytes_max` of entries have come since the last time, and keeps so many for followers that lag.
-pub(crate) async fn keep_compacting<M: Machine>(group: Weak<Inner<M>>, volume: Arc<Volume>, bytes_max: u64) {
-    let mut appended = volume.appended();
+/// Compacts the log after every `bytes_max` of appended entries, and retains that many bytes for lagging
+/// followers.
+pub(crate) async fn run_compaction<M: Machine>(
+    group: Weak<Inner<M>>,
+    log_size: Arc<LogSize>,
+    bytes_max: u64,
+) {
+    let mut appended = log_size.appended();
     let mut compacted = 0;
     loop {
-        let due = appended.wait_for(|all| all - compacted >= bytes_max).await.map(|all| *all);
-        let (Ok(all), Some(group)) = (due, Group::upgrade(&group)) else { return };
+        let due = appended.wait_for(|total| total - compacted >= bytes_max).await.map(|total| *total);
+        let (Ok(total), Some(group)) = (due, Group::upgrade(&group)) else { return };
         if group.running().is_err() {
             return;
         }
-        let Some(durable) = group.compact_further().await else { continue };
-        compacted = all;
-        let Some(last) = volume.last_before(bytes_max).map(|last| last.min(durable)) else { continue };
+        let Some(durable) = group.compact_and_wait().await else { continue };
+        compacted = total;
+        let Some(last) = log_size.last_before(bytes_max).map(|last| last.min(durable)) else { continue };
         if group.raft().trigger().purge_log(last).await.is_err() {
             return;
         }
-        // openraft keeps what it is sending to a replica, however far behind that is. It changes its mind when sending fails.
-        volume.give_up(last);
+        // openraft does not purge entries that it is sending to a replica, however far behind that replica
+        // is. Failing those sends lets the purge proceed.
+        log_size.mark_for_purge(last);
     }
 }
 
 impl<M: Machine> Group<M> {
-    /// Up to which index there is a new compaction; `None` if there is none.
-    async fn compact_further(&self) -> Option<u64> {
+    /// Triggers a compaction. Returns the index that it reached, or `None` if it made no progress.
+    async fn compact_and_wait(&self) -> Option<u64> {
         let before = self.raft().metrics().borrow_watched().snapshot;
-        let further = |now: &RaftMetrics<Types>| now.snapshot > before;
+        let advanced = |now: &RaftMetrics<TypeConfig>| now.snapshot > before;
         self.compact().await.ok()?;
-        let now = self.raft().wait(Some(PATIENCE)).metrics(further, "a compaction").await.ok()?;
+        let now = self.raft().wait(Some(COMPACTION_TIMEOUT)).metrics(advanced, "a compaction").await.ok()?;
         now.snapshot.map(|id| id.index)
     }
 }

@@ -1,9 +1,10 @@
-//! Driver: compares this replica's digest with the other replicas'. One that is alone with its state stops.
+//! The background task that detects state divergence by comparing digests between replicas.
 //!
-//! A digest chains all that was ever written, so two states that differed once differ for good, and any index that both
-//! know tells. Each replica judges itself: it stops when a majority of the voters has one digest at an index and it has
-//! another. Where no digest has a majority (two replicas, or too many that do not answer) nobody can tell who is
-//! right: that is said, counted in [`crate::Status::differing`], and left to people.
+//! A digest is a hash chain over all writes, so two states that have diverged never match again and can be
+//! compared at any index that both know. Each replica checks only itself: it stops if a majority of the
+//! voters share a digest that differs from its own. If no digest has a majority (with two replicas, or too
+//! many unreachable ones), the correct state is unknown. The mismatch is then logged, reported in
+//! [`crate::Status::differing`], and left to the operator.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
@@ -14,79 +15,82 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::Error;
 use crate::channels::{Channels, Lane};
-use crate::digest::{Digest, shown};
+use crate::digest::{Digest, short_hex};
 use crate::group::{Group, Inner, Member};
 use crate::machine::Machine;
 use crate::types::{decode, encode};
 
-/// How long a replica may take to tell its digest; later it is asked again.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Rounds in which nobody can tell who is right before people are told: one that lags may settle it.
-const DOUBTS: u32 = 3;
+/// Timeout of a digest request. The next round retries it.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of consecutive undecided rounds before the mismatch is reported. A lagging replica may still break
+/// the tie.
+const UNDECIDED_ROUNDS_MAX: u32 = 3;
 
-/// What the digests of the voters at one index say.
+/// The result of comparing the voters' digests at one index.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// All are equal to this replica's.
+    /// All digests match this replica's.
     Same,
-    /// A majority of the voters has this replica's; these have another.
-    Others(Vec<u64>),
-    /// A majority of the voters has this one, and not this replica's.
+    /// A majority of the voters match this replica, and the listed nodes do not.
+    OthersDiverged(Vec<u64>),
+    /// A majority of the voters have this digest, which differs from this replica's.
     Diverged(Digest),
-    /// These have not this replica's, and no digest has a majority.
+    /// The listed nodes differ from this replica, and no digest has a majority.
     Undecided(Vec<u64>),
 }
 
-/// Runs for as long as the replica does.
-pub(crate) async fn keep_comparing<M: Machine>(group: Weak<Inner<M>>, every: Duration) {
+/// Compares digests periodically until the replica stops.
+pub(crate) async fn run_comparison<M: Machine>(group: Weak<Inner<M>>, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut doubts = 0;
+    let mut undecided_rounds = 0;
     loop {
         ticks.tick().await;
         let Some(group) = Group::upgrade(&group).filter(|group| group.running().is_ok()) else { return };
-        // While nobody else answers nothing is known.
+        // There is nothing to compare if no other replica responds.
         let Some((index, verdict)) = group.compare().await else { continue };
-        doubts = if matches!(verdict, Verdict::Undecided(_)) { doubts + 1 } else { 0 };
-        group.act(index, verdict, doubts).await;
+        undecided_rounds = if matches!(verdict, Verdict::Undecided(_)) { undecided_rounds + 1 } else { 0 };
+        group.handle_verdict(index, verdict, undecided_rounds).await;
     }
 }
 
 impl<M: Machine> Group<M> {
-    /// One round of questions, and a second one where an answer differs.
+    /// Requests the voters' digests. If one differs, requests them all again at that index.
     async fn compare(&self) -> Option<(u64, Verdict)> {
-        let (own, machinery) = (self.config().node, self.machinery());
+        let (own, shared_state) = (self.config().node, self.shared_state());
         let members = self.status().members;
         let voters: BTreeSet<u64> =
             members.iter().filter(|member| member.voter).map(|member| member.node).collect();
         let others: Vec<_> =
             members.into_iter().filter(|member| member.voter && member.node != own).collect();
-        let answers = ask(self.channels(), &others, machinery.standing().index()).await;
+        let responses = fetch_digests(self.channels(), &others, shared_state.state_meta().index()).await;
         let differs =
-            |(at, digest): &(u64, Digest)| machinery.digest_at(*at).is_some_and(|own| own != *digest);
-        let Some(at) = answers.values().filter(|answer| differs(answer)).map(|(at, _)| *at).min() else {
-            let last = answers.values().map(|(at, _)| *at).max()?;
+            |(at, digest): &(u64, Digest)| shared_state.digest_at(*at).is_some_and(|own| own != *digest);
+        let Some(at) = responses.values().filter(|response| differs(response)).map(|(at, _)| *at).min()
+        else {
+            let last = responses.values().map(|(at, _)| *at).max()?;
             return Some((last, Verdict::Same));
         };
-        let mine = machinery.digest_at(at)?;
-        let answers = ask(self.channels(), &others, at).await;
-        let there = answers.into_iter().filter(|(_, (index, _))| *index == at);
+        let mine = shared_state.digest_at(at)?;
+        let responses = fetch_digests(self.channels(), &others, at).await;
+        let there = responses.into_iter().filter(|(_, (index, _))| *index == at);
         let mut known: BTreeMap<u64, Digest> = there.map(|(node, (_, digest))| (node, digest)).collect();
         if voters.contains(&own) {
             known.insert(own, mine);
         }
-        Some((at, judge(&mine, &known, voters.len() / 2 + 1)))
+        Some((at, evaluate(&mine, &known, voters.len() / 2 + 1)))
     }
 
-    async fn act(&self, index: u64, verdict: Verdict, doubts: u32) {
+    async fn handle_verdict(&self, index: u64, verdict: Verdict, undecided_rounds: u32) {
         let differing = match verdict {
             Verdict::Diverged(theirs) => {
-                let own = self.machinery().digest_at(index).map_or_else(String::new, |own| shown(&own));
-                return self.end(Error::Diverged { index, own, theirs: shown(&theirs) }).await;
+                let own =
+                    self.shared_state().digest_at(index).map_or_else(String::new, |own| short_hex(&own));
+                return self.stop(Error::Diverged { index, own, theirs: short_hex(&theirs) }).await;
             }
             Verdict::Same => Vec::new(),
-            Verdict::Others(nodes) => {
-                if self.now_differ(&nodes) {
+            Verdict::OthersDiverged(nodes) => {
+                if self.set_differing(&nodes) {
                     tracing::error!(
                         ?nodes,
                         index,
@@ -95,10 +99,10 @@ impl<M: Machine> Group<M> {
                 }
                 return;
             }
-            Verdict::Undecided(_) if doubts < DOUBTS => return,
+            Verdict::Undecided(_) if undecided_rounds < UNDECIDED_ROUNDS_MAX => return,
             Verdict::Undecided(nodes) => nodes,
         };
-        if self.now_differ(&differing) && !differing.is_empty() {
+        if self.set_differing(&differing) && !differing.is_empty() {
             tracing::error!(
                 nodes = ?differing, own = self.config().node, index,
                 "the states of these replicas differ from this one's, and no majority of the voters tells which is right: \
@@ -107,8 +111,8 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Notes who differs; whether that is new.
-    fn now_differ(&self, nodes: &[u64]) -> bool {
+    /// Records the set of differing nodes, and returns whether it changed.
+    fn set_differing(&self, nodes: &[u64]) -> bool {
         let mut known = self.inner.differing.lock();
         let new = *known != nodes;
         nodes.clone_into(&mut known);
@@ -116,30 +120,31 @@ impl<M: Machine> Group<M> {
     }
 }
 
-/// What replicas answer for `index`: their digest there, or at the last index before it that they know.
-async fn ask(channels: &Channels, others: &[Member], index: u64) -> BTreeMap<u64, (u64, Digest)> {
-    let questions = others.iter().map(|other| async move {
+/// Requests each replica's digest at `index`, or at the latest earlier index that it knows.
+async fn fetch_digests(channels: &Channels, others: &[Member], index: u64) -> BTreeMap<u64, (u64, Digest)> {
+    let requests = others.iter().map(|other| async move {
         let payload = encode(&index).ok()?;
-        let answer =
-            channels.call(&other.address, other.node, Lane::Log, Kind::Digest, payload, PATIENCE).await;
-        // One of an earlier version does not know the question.
-        let answer =
-            answer.inspect_err(|error| tracing::debug!(%error, node = other.node, "no digest to compare"));
-        let known = decode::<Option<(u64, Digest)>>(&answer.ok()?).ok()??;
+        let response = channels
+            .call(&other.address, other.node, Lane::Log, Kind::Digest, payload, REQUEST_TIMEOUT)
+            .await;
+        // Earlier releases do not support this request.
+        let response =
+            response.inspect_err(|error| tracing::debug!(%error, node = other.node, "no digest to compare"));
+        let known = decode::<Option<(u64, Digest)>>(&response.ok()?).ok()??;
         Some((other.node, known))
     });
-    join_all(questions).await.into_iter().flatten().collect()
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// `known` has the voters' digests at one index, this replica's too if it votes.
-fn judge(own: &Digest, known: &BTreeMap<u64, Digest>, quorum: usize) -> Verdict {
+/// `known` holds the voters' digests at one index, including this replica's if it is a voter.
+fn evaluate(own: &Digest, known: &BTreeMap<u64, Digest>, quorum: usize) -> Verdict {
     let differing: Vec<u64> =
         known.iter().filter(|(_, digest)| *digest != own).map(|(node, _)| *node).collect();
     let has_majority = |digest: &Digest| known.values().filter(|other| *other == digest).count() >= quorum;
     let majority = known.values().find(|digest| has_majority(digest));
     match majority {
         _ if differing.is_empty() => Verdict::Same,
-        Some(digest) if digest == own => Verdict::Others(differing),
+        Some(digest) if digest == own => Verdict::OthersDiverged(differing),
         Some(digest) => Verdict::Diverged(*digest),
         None => Verdict::Undecided(differing),
     }
@@ -150,25 +155,33 @@ mod tests {
     use super::*;
 
     fn verdict(own: u8, known: &[(u64, u8)], quorum: usize) -> Verdict {
-        judge(&[own; 32], &known.iter().map(|(node, digest)| (*node, [*digest; 32])).collect(), quorum)
+        evaluate(&[own; 32], &known.iter().map(|(node, digest)| (*node, [*digest; 32])).collect(), quorum)
     }
 
     #[test]
-    fn a_majority_of_the_voters_is_right() {
+    fn the_majority_digest_wins() {
         assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 1)], 2), Verdict::Same);
         assert_eq!(verdict(1, &[(1, 1)], 2), Verdict::Same, "nobody answers");
         assert_eq!(verdict(9, &[(1, 9), (2, 1), (3, 1)], 2), Verdict::Diverged([1; 32]));
-        assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 9)], 2), Verdict::Others(vec![3]));
-        assert_eq!(verdict(9, &[(1, 1), (2, 1), (3, 1)], 2), Verdict::Diverged([1; 32]), "it only learns");
+        assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 9)], 2), Verdict::OthersDiverged(vec![3]));
+        assert_eq!(
+            verdict(9, &[(1, 1), (2, 1), (3, 1)], 2),
+            Verdict::Diverged([1; 32]),
+            "this replica is a learner"
+        );
         assert_eq!(verdict(9, &[(1, 9), (2, 1), (3, 1), (4, 1), (5, 9)], 3), Verdict::Diverged([1; 32]));
     }
 
     #[test]
-    fn without_a_majority_nobody_is() {
-        assert_eq!(verdict(1, &[(1, 1), (2, 2)], 2), Verdict::Undecided(vec![2]), "of two");
-        assert_eq!(verdict(1, &[(1, 1), (3, 2)], 2), Verdict::Undecided(vec![3]), "the third is away");
+    fn without_a_majority_the_verdict_is_undecided() {
+        assert_eq!(verdict(1, &[(1, 1), (2, 2)], 2), Verdict::Undecided(vec![2]), "two voters");
+        assert_eq!(
+            verdict(1, &[(1, 1), (3, 2)], 2),
+            Verdict::Undecided(vec![3]),
+            "the third voter is unreachable"
+        );
         assert_eq!(verdict(1, &[(1, 1), (2, 2), (3, 3)], 2), Verdict::Undecided(vec![2, 3]));
         assert_eq!(verdict(1, &[(1, 1), (2, 2), (3, 2), (4, 1)], 3), Verdict::Undecided(vec![2, 3]));
-        assert_eq!(verdict(9, &[(1, 1)], 2), Verdict::Undecided(vec![1]), "it only learns");
+        assert_eq!(verdict(9, &[(1, 1)], 2), Verdict::Undecided(vec![1]), "this replica is a learner");
     }
 }

@@ -1,4 +1,4 @@
-//! Settings of a group, and the limits of this crate.
+//! Group configuration, and this crate's limits and timeouts.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -6,65 +6,70 @@ use openraft::SnapshotPolicy;
 
 use crate::{Error, Features};
 
-/// Largest command, in bytes: a packet of MQTT, which has 1 MiB unless operators say otherwise, and what is around it.
+/// Maximum size of a command in bytes: an MQTT packet of the default maximum size (1 MiB), plus overhead.
 pub const COMMAND_SIZE_MAX: usize = 1088 * 1024;
-/// Largest gRPC message between replicas, in bytes.
+/// Maximum size of a gRPC message between replicas, in bytes.
 pub const MESSAGE_SIZE_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of log entries in one append; a single entry may exceed it.
+/// Maximum bytes of log entries in one append request. A single entry may exceed it.
 pub(crate) const APPEND_BYTES_MAX: usize = MESSAGE_SIZE_MAX / 4;
-/// Bytes of a batch of state before it is written and the next one begun.
+/// Size in bytes at which a batch of state writes is committed and a new one is started.
 pub(crate) const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Bytes of one SST file of a snapshot.
+/// Target size of each SST file of a snapshot, in bytes.
 pub(crate) const SNAPSHOT_FILE_BYTES: u64 = 64 * 1024 * 1024;
-/// Bytes of one chunk of a snapshot on the wire.
+/// Size of a snapshot chunk on the wire, in bytes.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
-/// For how long a call is tried again while nobody leads.
-pub(crate) const LEADERLESS_PATIENCE: Duration = Duration::from_millis(500);
-/// After this a proposal's outcome is unknown.
+/// How long a request is retried while there is no leader.
+pub(crate) const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
+/// After this timeout, the outcome of a proposal is unknown.
 pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A follower may take its time to flush; it is given up only when it could be dead.
+/// Minimum timeout of an append request. It allows for a slow flush, so that it expires only if the follower
+/// may be dead.
 pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the leader may take to prove itself to a quorum.
+/// How long the leader may take to confirm its leadership with a quorum.
 pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a change of the membership may take, catching up included.
+/// How long a membership change may take, including catch-up.
 pub(crate) const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long one snapshot may take from the first byte to installed.
+/// How long a snapshot may take to transfer and install.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Settings of one group on one replica.
+/// The configuration of one group on one replica.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This replica, the same for ever.
+    /// This replica's node id. It must never change.
     pub node: u64,
-    /// Which group; groups of a process share its store.
+    /// The group id, which distinguishes groups that share a store.
     pub group: u32,
-    /// How often a leader shows that it lives. Timers are looked at five times as often (openraft: every 13/64 of this), so each
-    /// of them runs out up to a fifth of this late.
+    /// The leader's heartbeat interval. openraft checks its timers every 13/64 of this interval, so each
+    /// timer may fire up to a fifth of it late.
     pub heartbeat: Duration,
-    /// Followers stay loyal to a silent leader for `election_max`. After that one waits at least this long before it
-    /// stands for election.
+    /// The minimum election timeout. A follower first waits `election_max` for a silent leader, and then at
+    /// least this long before it starts an election.
     pub election_min: Duration,
-    /// And at most this long: a dead leader is replaced after twice this at the latest, unless two stand at the same time.
+    /// The maximum election timeout. A dead leader is replaced within twice this time, unless the vote is
+    /// split.
     pub election_max: Duration,
-    /// How often the states of the replicas are compared.
+    /// The interval between comparisons of the replicas' state digests.
     pub compare: Duration,
-    /// Log entries between two compactions, and the number that is kept for followers that lag. Doesn't count where
-    /// `log_bytes_max` is set.
+    /// The number of log entries between compactions, and the number retained for lagging followers. Ignored
+    /// if `log_bytes_max` is set.
     pub snapshot_logs: u64,
-    /// Bytes of log entries between two compactions, and about as many are kept for followers that lag: the log takes twice this,
-    /// and what comes while a compaction or a call to a follower is under way, which is given up after a second. `None` sets no
-    /// limit.
+    /// The bytes of log entries between compactions, or `None` for no byte limit. About as many are retained
+    /// for lagging followers.
     ///
-    /// A follower that lags by more is sent the whole state. It never catches up if so many bytes come before it has that.
+    /// The log therefore takes twice this size, plus whatever is appended during a compaction or during an
+    /// append request to a follower, which times out after a second.
+    ///
+    /// A follower that lags further receives a snapshot. It never catches up if this many bytes are appended
+    /// before the snapshot is installed.
     pub log_bytes_max: Option<u64>,
-    /// Changes of this many last indices can be read by [`crate::Group::changes`].
+    /// The number of recent indexes whose changes [`crate::Group::changes`] can return.
     pub changes_kept: u64,
-    /// What this program knows beyond the first release, and what the log needs of that.
+    /// The features that this binary supports, and those that the log requires.
     pub features: Arc<Features>,
 }
 
 impl Config {
-    /// The defaults for a replica of a group.
+    /// Returns the default configuration for replica `node` of `group`.
     #[must_use]
     pub fn new(node: u64, group: u32) -> Self {
         Self {
@@ -83,7 +88,7 @@ impl Config {
 
     pub(crate) fn raft(&self) -> Result<Arc<openraft::Config>, Error> {
         let by_count = (SnapshotPolicy::LogsSinceLast(self.snapshot_logs.max(1)), self.snapshot_logs);
-        // By bytes it is done by `keep_compacting`, and only there.
+        // With a byte limit, only `run_compaction` triggers snapshots and purges.
         let by_bytes = (SnapshotPolicy::Never, u64::MAX);
         let (snapshot_policy, kept) = if self.log_bytes_max.is_none() { by_count } else { by_bytes };
         let config = openraft::Config {
@@ -97,11 +102,13 @@ impl Config {
             snapshot_policy,
             max_in_snapshot_log_to_keep: kept,
             purge_batch_size: (self.snapshot_logs / 4).clamp(1, 4096),
-            // Followers write while the leader still flushes: a commit waits for the slower of the two, not for both.
+            // Replicate while the leader is still flushing, so that a commit waits for the slower of the two
+            // flushes rather than their sum.
             broadcast_submitted_on_append: Some(true),
             enable_pre_vote: Some(true),
             backoff: "20ms 50ms 100ms ...500ms".to_owned(),
-            // A restarted leader must be elected anew: its state may be older than what it had answered.
+            // A restarted leader must win a new election, because its state may be older than responses that
+            // it has already sent.
             enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };

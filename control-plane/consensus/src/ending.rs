@@ -1,4 +1,4 @@
-//! Driver: how a replica ends. The first reason is the one that counts, and everything that waits learns of it.
+//! Stopping a replica. The first stop reason is recorded and reported to every waiter.
 use std::sync::Weak;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -10,17 +10,17 @@ use crate::Error;
 use crate::group::{Group, Inner};
 use crate::machine::Machine;
 use crate::store::GroupStore;
-use crate::types::{Types, encode};
+use crate::types::{TypeConfig, encode};
 
-/// A row of `meta`: this replica has found that its state is not the others'.
+/// The `meta` key that records that this replica's state has diverged.
 const DIVERGED: &[u8] = b"diverged";
 
 impl<M: Machine> Group<M> {
-    /// Whether this replica works.
+    /// Checks that this replica is running.
     ///
     /// # Errors
-    /// [`Error::Disk`], [`Error::Diverged`], [`Error::Damaged`] or [`Error::Storage`] once it has stopped by itself,
-    /// [`Error::Stopped`] after [`Group::shutdown`] or a panic.
+    /// [`Error::Disk`], [`Error::Diverged`], [`Error::Damaged`] or [`Error::Storage`] if it has stopped
+    /// because of a fault. [`Error::Stopped`] after [`Group::shutdown`] or a panic.
     pub fn running(&self) -> Result<(), Error> {
         if let Some(reason) = &*self.inner.ended.borrow() {
             return Err(reason.clone());
@@ -30,22 +30,22 @@ impl<M: Machine> Group<M> {
         now.running_state.as_ref().map_err(|fatal| self.reason(fatal)).copied()
     }
 
-    /// Why this replica stopped by itself; `None` while it works, and when it was told to stop.
+    /// Returns the fault that stopped this replica, or `None` if it is running or was shut down.
     #[must_use]
     pub fn fault(&self) -> Option<Error> {
         self.running().err().filter(|reason| !matches!(reason, Error::Stopped(_)))
     }
 
-    /// Waits until this replica has stopped, and returns why. Whoever runs the process ends it then: nothing of this
-    /// group works any more.
+    /// Waits until this replica has stopped, and returns the reason. The group is then unusable, so the
+    /// caller should exit the process.
     pub async fn stopped(&self) -> Error {
         let mut ended = self.inner.ended.subscribe();
         let reason = ended.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         reason.unwrap_or_else(|| Error::Stopped("it was dropped".to_owned()))
     }
 
-    /// Ends this replica for `reason`, unless it has ended.
-    pub(crate) async fn end(&self, reason: Error) {
+    /// Stops this replica with `reason`, unless it has already stopped.
+    pub(crate) async fn stop(&self, reason: Error) {
         let first = self.inner.ended.send_if_modified(|known| {
             let first = known.is_none();
             known.get_or_insert_with(|| reason.clone());
@@ -63,55 +63,58 @@ impl<M: Machine> Group<M> {
         if let Err(error) = self.raft().shutdown().await {
             tracing::error!(%error, group, "a replica ended badly");
         }
-        if let Err(error) = self.remember(&reason).await {
+        if let Err(error) = self.persist_divergence(&reason).await {
             tracing::warn!(%error, group, "the next start compares the states again");
         }
     }
 
-    /// A state that is wrong stays wrong: no later start may serve it.
-    async fn remember(&self, reason: &Error) -> std::io::Result<()> {
+    /// Persists a divergence, so that a restart cannot serve the incorrect state.
+    async fn persist_divergence(&self, reason: &Error) -> std::io::Result<()> {
         if !matches!(reason, Error::Diverged { .. }) {
             return Ok(());
         }
-        let shared = &self.machinery().store.shared;
+        let shared = &self.shared_state().store.shared;
         {
             let mut batch = WriteBatch::default();
-            batch.put_cf(&self.machinery().store.meta_family()?, DIVERGED, encode(reason)?);
+            batch.put_cf(&self.shared_state().store.meta_family()?, DIVERGED, encode(reason)?);
             shared.database.write(batch)?;
         }
         shared.flusher.flushed().await
     }
 
-    fn reason(&self, fatal: &Fatal<Types>) -> Error {
+    fn reason(&self, fatal: &Fatal<TypeConfig>) -> Error {
         match fatal {
-            Fatal::StorageError(error) => self.machinery().store.shared.database.fault_of(error.to_string()),
+            Fatal::StorageError(error) => {
+                self.shared_state().store.shared.database.classify_error(error.to_string())
+            }
             Fatal::Stopped | Fatal::Panicked => Error::Stopped(fatal.to_string()),
         }
     }
 }
 
-/// What an earlier start has found out about this state.
-pub(crate) fn refuse_diverged(store: &GroupStore) -> Result<(), Error> {
+/// Fails if an earlier run found that this state has diverged.
+pub(crate) fn check_not_diverged(store: &GroupStore) -> Result<(), Error> {
     store.meta::<Error>(DIVERGED)?.map_or(Ok(()), Err)
 }
 
-/// Ends the replica when openraft has stopped or the disk has failed.
+/// Stops the replica when openraft stops or the disk fails.
 pub(crate) async fn supervise<M: Machine>(group: Weak<Inner<M>>, mut fault: watch::Receiver<Option<Error>>) {
     let Some(mut metrics) = Group::upgrade(&group).map(|group| group.raft().metrics()) else { return };
-    let mut gone = false;
+    let mut task_exited = false;
     loop {
-        // Its task says so before it ends in order. One that is gone without a word has panicked.
+        // openraft's task reports a fatal state before an orderly exit. If it disappears without one, it has
+        // panicked.
         let fatal = metrics.borrow_watched().running_state.clone().err();
-        let fatal = fatal.or(gone.then_some(Fatal::Panicked));
+        let fatal = fatal.or(task_exited.then_some(Fatal::Panicked));
         let known = fault.borrow_and_update().clone();
         let Some(group) = Group::upgrade(&group) else { return };
         group.tick_unless_alone();
         if let Some(reason) = known.or_else(|| fatal.map(|fatal| group.reason(&fatal))) {
-            return group.end(reason).await;
+            return group.stop(reason).await;
         }
         drop(group);
         tokio::select! {
-            changed = metrics.changed() => gone = changed.is_err(),
+            changed = metrics.changed() => task_exited = changed.is_err(),
             changed = fault.changed() => if changed.is_err() { return },
         }
     }

@@ -1,58 +1,58 @@
-//! What can go wrong, by what the caller may conclude from it.
+//! Errors, classified by what the caller can conclude from them.
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// What to do with a replica that must not go on with what it has on disk.
+/// Returns the operator instructions for replacing a replica whose data on disk must not be used.
 #[must_use]
 pub fn replacement() -> &'static str {
     "replace this replica: stop it, remove it from the cluster (`revoqctl cluster remove NODE`), delete its data folder, \
      and let it join anew with a token (`revoqctl cluster join --kind replica`)"
 }
 
-/// Why a group did not do what it was asked.
+/// An error from a group or its store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
-    /// Nothing happened: no replica is known that leads with a quorum behind it. Try again.
+    /// No leader with a quorum is known. The request had no effect and can be retried.
     #[error("no leader with a quorum is known")]
     NoLeader,
-    /// Nothing happened: only the leader can do this.
+    /// Only the leader can handle this request. It had no effect.
     #[error("this replica is not the leader")]
     NotLeader {
-        /// Who leads, as far as this replica knows.
+        /// The current leader, if this replica knows it.
         leader: Option<u64>,
     },
-    /// The command may or may not have happened, now or later: ask the state.
+    /// The command may have been committed, or may still be. Read the state to find out.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
-    /// Nothing happened: the command is beyond a limit.
+    /// The command exceeds a limit. It had no effect.
     #[error("{what} is {actual}, the limit is {limit}")]
     Refused {
-        /// What was measured.
+        /// The quantity that is limited.
         what: String,
         /// The limit.
         limit: u64,
-        /// What was asked.
+        /// The requested value.
         actual: u64,
     },
-    /// The changes asked for are gone; begin again with the state.
+    /// The requested changes have been compacted. Start again from the current state.
     #[error("changes before {oldest} are compacted")]
     Compacted {
-        /// The first index whose change is still kept.
+        /// The first index whose change is still available.
         oldest: u64,
     },
-    /// The state did not come as far in time.
+    /// The local state did not reach an index in time.
     #[error("index {index} was not applied in time, {applied} is")]
     Late {
-        /// What was waited for.
+        /// The index that the caller waited for.
         index: u64,
-        /// How far the state is.
+        /// The last applied index.
         applied: u64,
     },
-    /// A change of the membership was refused or did not finish.
+    /// A membership change was rejected or did not finish.
     #[error("membership: {0}")]
     Membership(String),
-    /// This replica has stopped: shut down, or by a fault that is in the message.
+    /// This replica has stopped, after a shutdown or because of the fault in the message.
     #[error("the replica has stopped: {0}")]
     Stopped(String),
     /// The store on disk failed.
@@ -63,68 +63,68 @@ pub enum Error {
     Address {
         /// The address.
         address: String,
-        /// What is wrong with it.
+        /// Why the address is invalid.
         reason: String,
     },
-    /// The configuration contradicts itself.
+    /// The configuration is inconsistent.
     #[error("configuration: {0}")]
     Config(String),
-    /// A peer answered something that this replica does not understand.
+    /// A peer rejected the request or sent a response that this replica does not understand.
     #[error("peer: {0}")]
     Peer(String),
-    /// The disk is full or fails. The replica has stopped; started again with a disk that works, it goes on.
+    /// The disk is full or failing. The replica has stopped, and can be restarted once the disk works.
     #[error(
         "the disk fails this replica at {path}: {reason}; nothing that was acknowledged is lost: free space there or \
          mend the disk, and start the replica again"
     )]
     Disk {
-        /// The store's folder.
+        /// The store's directory.
         path: String,
-        /// What the system says.
+        /// The underlying error message.
         reason: String,
     },
-    /// The state is not that of the other replicas: this one has stopped for good.
+    /// This replica's state differs from the majority's. It has stopped permanently.
     #[error(
         "the state of this replica differs from that of a majority of the voters at index {index}: its digest is {own}, \
          theirs {theirs}; {}",
         replacement()
     )]
     Diverged {
-        /// Where they were compared. They may have parted earlier.
+        /// The index at which the digests were compared. The states may have diverged earlier.
         index: u64,
-        /// The digest here, shortened.
+        /// This replica's digest, abbreviated.
         own: String,
-        /// The digest there, shortened.
+        /// The majority's digest, abbreviated.
         theirs: String,
     },
-    /// Acknowledged entries or votes are gone: going on could undo what others rely upon.
+    /// Acknowledged entries or votes are missing. Continuing could undo writes that other replicas rely on.
     #[error(
         "the write-ahead log in {path} lost {lost} acknowledged writes ({held} < {promised}): this replica must not go on \
          as if nothing were missing; {}",
         replacement()
     )]
     Lost {
-        /// The store's folder.
+        /// The store's directory.
         path: String,
-        /// How many are gone.
+        /// The number of missing writes.
         lost: u64,
-        /// How many are there.
+        /// The number of writes found.
         held: u64,
-        /// How many there were.
+        /// The number of writes expected.
         promised: u64,
     },
-    /// Files of the store are not what they were.
+    /// The store's files are corrupt or missing.
     #[error("the store in {path} is damaged: {reason}; {}", replacement())]
     Damaged {
-        /// The store's folder.
+        /// The store's directory.
         path: String,
-        /// What was found.
+        /// A description of the damage.
         reason: String,
     },
 }
 
 impl Error {
-    /// A file of the store in `path` cannot be read or written.
+    /// Returns the error for a failed read or write of the store in `path`.
     pub(crate) fn disk(path: &Path, reason: String) -> Self {
         if is_out_of_files(&reason) {
             return Self::Storage(format!(
@@ -135,19 +135,21 @@ impl Error {
         Self::Disk { path: path.display().to_string(), reason }
     }
 
-    /// What an error of the store in `path` means for whoever looks after it. It has RocksDB's words or the system's, and may have
-    /// come through other hands. Only for what is known to be damage the advice is to delete the store.
-    pub(crate) fn of_store(path: &Path, reason: String) -> Self {
-        let says = |words: &[&str]| words.iter().any(|words| reason.contains(words));
-        let is_of_a_file = says(&["IO error", "(os error "]);
-        let is_missing = says(&["IO error: No such file"]);
-        let is_foreign = says(&["upported", "newer version", "nrecognized", "unknown"]);
-        if says(&["While lock file", "lock hold by current process"]) {
-            // Another process has it open.
+    /// Classifies an error of the store in `path` for the operator.
+    ///
+    /// `reason` is a message from RocksDB or the operating system, possibly wrapped by other layers. Deleting
+    /// the store is advised only for messages that are known to indicate damage.
+    pub(crate) fn classify(path: &Path, reason: String) -> Self {
+        let mentions = |words: &[&str]| words.iter().any(|words| reason.contains(words));
+        let is_io = mentions(&["IO error", "(os error "]);
+        let is_missing = mentions(&["IO error: No such file"]);
+        let is_unsupported = mentions(&["upported", "newer version", "nrecognized", "unknown"]);
+        if mentions(&["While lock file", "lock hold by current process"]) {
+            // Another process has the store open.
             Self::Storage(reason)
-        } else if is_of_a_file && !is_missing {
+        } else if is_io && !is_missing {
             Self::disk(path, reason)
-        } else if is_missing || says(&["Corruption"]) && !is_foreign {
+        } else if is_missing || mentions(&["Corruption"]) && !is_unsupported {
             Self::Damaged { path: path.display().to_string(), reason }
         } else {
             Self::Storage(format!(
@@ -163,13 +165,13 @@ impl Error {
         Self::Lost { path: path.display().to_string(), lost, held, promised }
     }
 
-    /// Whether only a new replica with an empty data folder can take the place of this one.
+    /// Returns whether the only remedy is a new replica with an empty data directory.
     #[must_use]
     pub fn needs_replacement(&self) -> bool {
         matches!(self, Self::Diverged { .. } | Self::Lost { .. } | Self::Damaged { .. })
     }
 
-    /// As another replica is told: one of an earlier version knows no more.
+    /// Converts the error for sending to a peer, using only variants that earlier releases can decode.
     pub(crate) fn for_peer(self) -> Self {
         match self {
             Self::Disk { .. } | Self::Diverged { .. } | Self::Lost { .. } | Self::Damaged { .. } => {
@@ -180,7 +182,7 @@ impl Error {
     }
 }
 
-/// Whether the process or the machine has as many files open as it may: no fault of the disk.
+/// Returns whether the message reports the process or system limit on open files, which is not a disk fault.
 pub(crate) fn is_out_of_files(reason: &str) -> bool {
     reason.contains("Too many open files")
 }
@@ -202,13 +204,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_damage_is_answered_by_the_advice_to_delete() {
-        let of_store = |reason: &str| Error::of_store(Path::new("/data"), reason.to_owned());
+    fn deleting_the_store_is_advised_only_for_known_damage() {
+        let classify = |reason: &str| Error::classify(Path::new("/data"), reason.to_owned());
         for reason in [
             "Corruption: block checksum mismatch: stored = 1, computed = 2",
             "IO error: No such file or directory: While open a file for random read: /data/000012.sst",
         ] {
-            let error = of_store(reason);
+            let error = classify(reason);
             assert!(
                 error.needs_replacement() && error.to_string().contains("delete its data folder"),
                 "{error}"
@@ -218,7 +220,7 @@ mod tests {
             "IO error: No space left on device: While appending to file: /data/000004.log",
             "a snapshot could not be sent: No space left on device (os error 28)",
         ] {
-            assert!(matches!(of_store(reason), Error::Disk { .. }), "{reason}");
+            assert!(matches!(classify(reason), Error::Disk { .. }), "{reason}");
         }
         for (reason, advice) in [
             ("Invalid argument: Compression type LZ4 is not linked with the binary.", "keep it"),
@@ -230,7 +232,7 @@ mod tests {
             ("IO error: While open a file for appending: /data/000004.log: Too many open files", "ulimit -n"),
             ("IO error: While lock file: /data/LOCK: Resource temporarily unavailable", "/data/LOCK"),
         ] {
-            let error = of_store(reason);
+            let error = classify(reason);
             assert!(matches!(&error, Error::Storage(text) if text.contains(advice)), "{error}");
             assert!(!error.to_string().contains("delete"), "{error}");
         }

@@ -1,9 +1,11 @@
-//! Features: what a later release knows and an earlier one does not.
+//! Feature negotiation between replicas that run different releases.
 //!
-//! A replica that does not know a command passes it over, and its state differs from then on. So the log may need
-//! features, and a replica without them has to stay out: it is sent no entries, and its vote does not count. The first
-//! release says nothing of features and does not look for them; it refuses calls of a kind that it does not know, and
-//! such a kind is what it is sent once a feature is needed.
+//! A replica skips any command that it does not know, and its state then diverges. The log can therefore
+//! require features, and a replica that lacks one is excluded: it receives no entries and its vote does not
+//! count.
+//!
+//! The first release neither announces nor checks features, but it rejects unknown request kinds. Once a
+//! feature is required, requests are sent with a kind that the first release does not know.
 use std::sync::Arc;
 
 use parking_lot::RwLock;
@@ -11,7 +13,8 @@ use revoq_proto::v1::RaftCall;
 use revoq_proto::v1::raft_call::Kind;
 use tonic::Status;
 
-/// What this program knows, and what the group's log needs. [`Machine`](crate::Machine)s keep the second part.
+/// The features that this binary supports, and those that the group's log requires. The
+/// [`Machine`](crate::Machine) keeps the required set up to date.
 #[derive(Debug, Default)]
 pub struct Features {
     known: Vec<String>,
@@ -19,36 +22,36 @@ pub struct Features {
 }
 
 impl Features {
-    /// Of a program that knows these.
+    /// Creates the feature set of a binary that supports `known`.
     #[must_use]
     pub fn new(known: Vec<String>) -> Self {
         Self { known, needed: RwLock::default() }
     }
 
-    /// What this program knows.
+    /// Returns the features that this binary supports.
     #[must_use]
     pub fn known(&self) -> &[String] {
         &self.known
     }
 
-    /// What the state needs, as far as it is applied here.
+    /// Returns the features that the locally applied state requires.
     #[must_use]
     pub fn needed(&self) -> Arc<[String]> {
         Arc::clone(&self.needed.read())
     }
 
-    /// From now on the state needs these.
+    /// Replaces the set of required features.
     pub fn need(&self, needed: Vec<String>) {
         *self.needed.write() = needed.into();
     }
 
-    /// What is needed and not among `known`.
+    /// Returns the required features that are not in `known`.
     #[must_use]
     pub fn missing(&self, known: &[String]) -> Vec<String> {
         self.needed().iter().filter(|name| !known.contains(name)).cloned().collect()
     }
 
-    /// Makes a call one that only replicas take that know what is needed.
+    /// Wraps an outgoing request so that only replicas with all required features accept it.
     pub(crate) fn guard(&self, call: RaftCall) -> RaftCall {
         let call = RaftCall { features: self.known.clone(), ..call };
         let needed = self.needed();
@@ -58,7 +61,7 @@ impl Features {
         RaftCall { needed: needed.to_vec(), guarded: call.kind, kind: Kind::Guarded.into(), ..call }
     }
 
-    /// The kind of a call that another replica made, where neither lacks what the other needs.
+    /// Checks that neither side lacks a feature that the other requires, and returns the request's real kind.
     pub(crate) fn admit(&self, call: &RaftCall) -> Result<Kind, Status> {
         let lacks = |who: &str, names: &[String]| {
             let names = names.join(", ");
@@ -95,19 +98,19 @@ mod tests {
     }
 
     #[test]
-    fn without_features_in_use_all_releases_talk() {
+    fn all_releases_interoperate_while_no_feature_is_required() {
         let new = features(&["a"], &[]);
         assert_eq!(new.guard(vote()).kind(), Kind::Vote, "as the first release knows it");
-        assert_eq!(new.admit(&vote()).expect("of the first release"), Kind::Vote);
+        assert_eq!(new.admit(&vote()).expect("a request from the first release"), Kind::Vote);
     }
 
     #[test]
-    fn a_feature_in_use_keeps_out_who_lacks_it() {
+    fn a_required_feature_excludes_replicas_that_lack_it() {
         let (new, newer) = (features(&["a"], &["a"]), features(&["a", "b"], &["a", "b"]));
         let call = new.guard(vote());
         assert_eq!(call.kind(), Kind::Guarded, "which the first release refuses");
         assert_eq!(new.admit(&call).expect("both know it"), Kind::Vote);
-        let refused = new.admit(&vote()).expect_err("of the first release");
+        let refused = new.admit(&vote()).expect_err("a request from the first release");
         assert!(refused.message().contains("the calling replica does not know a"), "{refused}");
         let refused = newer.admit(&call).expect_err("it lacks b");
         assert!(refused.message().contains("the calling replica does not know b"), "{refused}");

@@ -1,4 +1,4 @@
-//! Calls that only the leader can answer: made here where this replica leads, else sent there.
+//! Requests that only the leader can handle. The leader runs them locally, and other replicas forward them.
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,39 +11,40 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use crate::Error;
-use crate::channels::{ANYBODY, CallError, Lane};
-use crate::config::{COMMAND_SIZE_MAX, LEADERLESS_PATIENCE, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
+use crate::channels::{ANY_NODE, CallError, Lane};
+use crate::config::{COMMAND_SIZE_MAX, NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::group::{Group, Proof, Proposed};
 use crate::machine::Machine;
-use crate::types::{Blob, Types, decode};
+use crate::types::{Blob, TypeConfig, decode};
 
-/// A change of the membership, for the leader.
+/// A membership change, as forwarded to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Change {
+pub(crate) enum MembershipChange {
     Add { node: u64, address: String },
     Remove { node: u64 },
 }
 
 impl<M: Machine> Group<M> {
-    /// Replicates a command and answers with what it did, after it is committed and applied at the leader.
+    /// Replicates a command, and returns its result once the leader has committed and applied it.
     ///
     /// # Errors
-    /// [`Error::Unknown`] if it may have happened; with any other error it has not and will not.
+    /// After [`Error::Unknown`], the command may have taken effect. After any other error, it has not and
+    /// never will.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Proposed, Error> {
         let command = command.into();
         check_size(&command)?;
-        let here = || self.propose_here(command.clone());
-        self.at_leader(here, Kind::Propose, || command.to_vec(), PROPOSE_TIMEOUT).await
+        let local = || self.propose_local(command.clone());
+        self.at_leader(local, Kind::Propose, || command.to_vec(), PROPOSE_TIMEOUT).await
     }
 
-    /// Returns `i` such that the local state is at `i` or later, and every command that was answered anywhere before
-    /// this call is at or before `i`.
+    /// Waits until the local state includes every command that was acknowledged, on any replica, before this
+    /// call. Returns an index that covers those commands and that the local state has reached.
     ///
     /// # Errors
-    /// No leader could prove itself, or the local state does not come that far in time.
+    /// Fails if no leader can confirm its leadership, or if the local state does not catch up in time.
     pub async fn read_barrier(&self) -> Result<u64, Error> {
-        let here = || self.read_index();
-        let index = self.at_leader(here, Kind::ReadIndex, Vec::new, PROOF_TIMEOUT).await?;
+        let local = || self.read_index();
+        let index = self.at_leader(local, Kind::ReadIndex, Vec::new, PROOF_TIMEOUT).await?;
         self.wait_applied(index, PROPOSE_TIMEOUT).await?;
         Ok(index)
     }
@@ -52,10 +53,10 @@ impl<M: Machine> Group<M> {
         Ok(self.prove_leadership().await?.index)
     }
 
-    /// On the leader: a quorum says so, after this call began.
+    /// Confirms with a quorum, after this call has started, that this replica is the leader.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] elsewhere; [`Error::NoLeader`] if no quorum answers.
+    /// [`Error::NotLeader`] on any other replica, or [`Error::NoLeader`] if no quorum responds.
     pub async fn prove_leadership(&self) -> Result<Proof, Error> {
         match self.raft().get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => {
@@ -70,59 +71,61 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// As [`Group::propose`], on the leader only.
-    pub(crate) async fn propose_here(&self, command: Bytes) -> Result<Proposed, Error> {
+    /// Like [`Group::propose`], but without forwarding.
+    pub(crate) async fn propose_local(&self, command: Bytes) -> Result<Proposed, Error> {
         self.running()?;
         match timeout(PROPOSE_TIMEOUT, self.raft().client_write(Blob(command))).await {
             Ok(Ok(written)) => Ok(proposed(&written)),
             Ok(Err(error)) => Err(write_error(error)),
-            Err(_) => Err(late()),
+            Err(_) => Err(proposal_timed_out()),
         }
     }
 
-    /// Runs `here` if this replica leads, else asks the leader for `kind`. While nobody leads, or the leader cannot be
-    /// reached, or it lacks its first quorum yet, it tries again for a moment.
+    /// Runs `local` if this replica is the leader, and otherwise forwards the request to the leader.
+    ///
+    /// Retries briefly while there is no leader, the leader is unreachable, or it has not yet heard from a
+    /// quorum.
     pub(crate) async fn at_leader<T, F>(
         &self,
-        here: impl Fn() -> F,
+        local: impl Fn() -> F,
         kind: Kind,
         payload: impl Fn() -> Vec<u8>,
-        patience: Duration,
+        request_timeout: Duration,
     ) -> Result<T, Error>
     where
         T: DeserializeOwned,
         F: Future<Output = Result<T, Error>>,
     {
-        let give_up = Instant::now() + LEADERLESS_PATIENCE;
+        let deadline = Instant::now() + NO_LEADER_TIMEOUT;
         let mut leadership = self.leadership();
         loop {
             let known = leadership.borrow_and_update().clone();
             let result = match known.leader_address {
-                _ if known.is_leader => here().await,
-                Some(address) => self.ask(&address, kind, payload(), patience).await,
+                _ if known.is_leader => local().await,
+                Some(address) => self.forward_to(&address, kind, payload(), request_timeout).await,
                 None => Err(Error::NoLeader),
             };
             let Err(error @ (Error::NoLeader | Error::NotLeader { .. })) = result else { return result };
             let now = Instant::now();
-            if now >= give_up {
+            if now >= deadline {
                 tracing::debug!(%error, "no leader answered");
                 return self.running().and(Err(Error::NoLeader));
             }
-            // A new leader may lead before it has heard from a quorum, which no watch tells.
-            let _ = timeout(RETRY_PAUSE.min(give_up - now), leadership.changed()).await;
+            // Poll as well as watch: no notification is sent when a new leader first hears from a quorum.
+            let _ = timeout(RETRY_DELAY.min(deadline - now), leadership.changed()).await;
         }
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn forward_to<T: DeserializeOwned>(
         &self,
         address: &str,
         kind: Kind,
         payload: Vec<u8>,
-        patience: Duration,
+        request_timeout: Duration,
     ) -> Result<T, Error> {
-        match self.channels().call(address, ANYBODY, Lane::Log, kind, payload, patience).await {
+        match self.channels().call(address, ANY_NODE, Lane::Log, kind, payload, request_timeout).await {
             Ok(bytes) => match decode(&bytes) {
-                // It was stopped before it took the call.
+                // The leader stopped before it accepted the request.
                 Ok(Err(Error::Stopped(_))) => Err(Error::NoLeader),
                 Ok(result) => result,
                 Err(error) => Err(Error::Unknown(format!("the leader's answer cannot be read: {error}"))),
@@ -138,8 +141,8 @@ impl<M: Machine> Group<M> {
     }
 }
 
-/// Between two tries while nobody leads.
-const RETRY_PAUSE: Duration = Duration::from_millis(5);
+/// The delay between retries while there is no leader.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 pub(crate) fn check_size(command: &Bytes) -> Result<(), Error> {
     let (limit, actual) = (COMMAND_SIZE_MAX as u64, command.len() as u64);
@@ -149,17 +152,17 @@ pub(crate) fn check_size(command: &Bytes) -> Result<(), Error> {
     Err(Error::Refused { what: "the size of the command in bytes".to_owned(), limit, actual })
 }
 
-pub(crate) fn proposed(written: &ClientWriteResponse<Types>) -> Proposed {
+pub(crate) fn proposed(written: &ClientWriteResponse<TypeConfig>) -> Proposed {
     Proposed { index: written.log_id.index, response: written.data.0.to_vec() }
 }
 
-/// Nobody can tell what becomes of a command that takes this long.
-pub(crate) fn late() -> Error {
+/// Returns the error for a proposal that timed out, whose outcome is unknown.
+pub(crate) fn proposal_timed_out() -> Error {
     Error::Unknown(format!("not committed within {PROPOSE_TIMEOUT:?}"))
 }
 
-/// What an unfinished write means for the one who proposed it.
-pub(crate) fn write_error(error: RaftError<Types, ClientWriteError<Types>>) -> Error {
+/// Maps openraft's error for a failed write to the error for the proposer.
+pub(crate) fn write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             Error::NotLeader { leader: forward.leader_id }

@@ -1,7 +1,7 @@
-//! Missing entries of a log, found without reading all of it.
+//! Finds missing log entries without reading the whole log.
 //!
-//! RocksDB knows of each of its tables how many rows it holds, from which key to which. One with as many as there are indices
-//! between the two holds each of them: it is enough to look at its ends.
+//! RocksDB records the row count and key range of each SST file. If the row count equals the number of
+//! indexes in the range, the file has no gaps and only its ends need to be read.
 use std::io;
 
 use rocksdb::LiveFile;
@@ -10,12 +10,12 @@ use rocksdb::properties::AGGREGATED_TABLE_PROPERTIES;
 use crate::store::GroupStore;
 use crate::types::io_error;
 
-/// Indices of the first and the last entry of a table that has all in between.
-type Whole = (u64, u64);
+/// The first and last index of an SST file.
+type IndexRange = (u64, u64);
 
-/// The first index from `first` on that no entry has, where later ones have.
+/// Returns the first index at or after `first` that has no entry although a later index has one.
 pub(crate) fn first_gap(store: &GroupStore, first: u64) -> io::Result<Option<u64>> {
-    let mut tables = whole_tables(store)?;
+    let mut tables = gapless_tables(store)?;
     let mut rows = store.db().raw_iterator_cf(&store.log_family()?);
     let mut expected = first;
     rows.seek_to_first();
@@ -29,7 +29,7 @@ pub(crate) fn first_gap(store: &GroupStore, first: u64) -> io::Result<Option<u64
             if rows.key() == Some(&last.to_be_bytes()) {
                 expected = last;
             } else {
-                // The end of this table was truncated since.
+                // The end of this file has since been truncated from the log.
                 rows.seek(expected.to_be_bytes());
             }
         }
@@ -40,11 +40,13 @@ pub(crate) fn first_gap(store: &GroupStore, first: u64) -> io::Result<Option<u64
     Ok(None)
 }
 
-/// Entries that were not flushed yet are in no table, and one in which something was deleted doesn't count as whole.
-fn whole_tables(store: &GroupStore) -> io::Result<Vec<Whole>> {
+/// Returns the ranges of the SST files that are known to have no gaps. Files with deletions are excluded, and
+/// unflushed entries are in no file.
+fn gapless_tables(store: &GroupStore) -> io::Result<Vec<IndexRange>> {
     let mut tables = store.db().live_files().map_err(io_error)?;
     tables.retain(|table| store.is_log(&table.column_family_name));
-    // After a start RocksDB tells how much is in the first 20 tables, and of the others only how much is in all together.
+    // After startup, RocksDB reports row counts for only the first 20 files. For the others, only the overall
+    // total is available.
     let (counted, others): (Vec<_>, Vec<_>) = tables.into_iter().partition(|table| table.num_entries > 0);
     let others: Vec<_> = others.iter().filter_map(range).collect();
     let entries = counted.iter().map(|table| table.num_entries).sum::<u64>();
@@ -53,12 +55,12 @@ fn whole_tables(store: &GroupStore) -> io::Result<Vec<Whole>> {
     let counted = counted.iter().filter(|table| table.num_deletions == 0);
     let counted =
         counted.filter_map(|table| range(table).filter(|range| indices(range) == table.num_entries));
-    // None has more entries than indices: if all together have as many, each has.
+    // No file has more entries than indexes, so if the totals match, every file is complete.
     let others = if rows_and_deletions(store)? == Some(expected) { others } else { Vec::new() };
     Ok(counted.chain(others).collect())
 }
 
-/// How many there are in all tables of the log.
+/// Returns the total number of rows and of deletions in all SST files of the log.
 fn rows_and_deletions(store: &GroupStore) -> io::Result<Option<(u64, u64)>> {
     let text = store.db().property_value_cf(&store.log_family()?, AGGREGATED_TABLE_PROPERTIES);
     let text = text.map_err(io_error)?.unwrap_or_default();
@@ -66,13 +68,13 @@ fn rows_and_deletions(store: &GroupStore) -> io::Result<Option<(u64, u64)>> {
     Ok(sum("# entries=").zip(sum("# deletions=")))
 }
 
-fn range(table: &LiveFile) -> Option<Whole> {
+fn range(table: &LiveFile) -> Option<IndexRange> {
     let index = |key: &Option<Vec<u8>>| Some(u64::from_be_bytes(key.as_deref()?.try_into().ok()?));
     Some((index(&table.start_key)?, index(&table.end_key)?))
 }
 
-/// How many there are from the first to the last.
-fn indices((first, last): &Whole) -> u64 {
+/// Returns the number of indexes in the inclusive range.
+fn indices((first, last): &IndexRange) -> u64 {
     last.saturating_sub(*first).saturating_add(1)
 }
 
@@ -82,11 +84,11 @@ mod tests {
 
     use super::*;
     use crate::store::Store;
-    use crate::suite::folder;
+    use crate::suite::temp_dir;
 
-    const IN_A_TABLE: u64 = 50;
+    const ENTRIES_PER_TABLE: u64 = 50;
 
-    /// A table of entries as large ones are: each in a block of its own.
+    /// Writes one SST file whose entries are large enough to occupy a block each.
     fn write(store: &GroupStore, indices: impl Iterator<Item = u64>) {
         let family = store.log_family().expect("it is there");
         for index in indices {
@@ -95,13 +97,14 @@ mod tests {
         store.db().flush_cf(&family).expect("they are a table");
     }
 
-    /// The first gap of a log that `fill` made, found by the next start, and how many blocks were looked at for that.
-    async fn found(fill: impl Fn(&GroupStore)) -> (Option<u64>, u64) {
-        let folder = folder();
-        let store = Store::open(folder.path()).expect("a fresh store opens");
+    /// Builds a log with `fill` and reopens it. Returns the first gap and the number of blocks read to find
+    /// it.
+    async fn find_gap(fill: impl Fn(&GroupStore)) -> (Option<u64>, u64) {
+        let dir = temp_dir();
+        let store = Store::open(dir.path()).expect("a fresh store opens");
         fill(&store.group(1).expect("a fresh group opens"));
         store.close().await;
-        let store = Store::open(folder.path()).expect("the store opens");
+        let store = Store::open(dir.path()).expect("the store opens");
         let group = store.group(1).expect("the group opens");
         set_perf_stats(PerfStatsLevel::EnableCount);
         let mut counts = PerfContext::default();
@@ -114,30 +117,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_log_is_checked_by_a_part_of_it() {
+    async fn checking_a_long_log_reads_few_blocks() {
         let tables = 60;
-        let table = |n| n * IN_A_TABLE..(n + 1) * IN_A_TABLE;
-        let (gap, blocks) = found(|store| (0..tables).for_each(|n| write(store, table(n)))).await;
+        let table = |n| n * ENTRIES_PER_TABLE..(n + 1) * ENTRIES_PER_TABLE;
+        let (gap, blocks) = find_gap(|store| (0..tables).for_each(|n| write(store, table(n)))).await;
         assert_eq!(gap, None);
-        assert!(blocks < tables * 10, "{blocks} blocks for {} entries", tables * IN_A_TABLE);
+        assert!(blocks < tables * 10, "{blocks} blocks for {} entries", tables * ENTRIES_PER_TABLE);
     }
 
     #[tokio::test]
-    async fn a_gap_is_found_wherever_it_is() {
-        // In a table, a whole table, and from one to the next.
+    async fn gaps_are_found_within_and_across_tables() {
+        // A gap inside a file, a whole missing file, and a gap that spans two files.
         for gap in [10..20, 100..150, 130..170] {
             let fill = |store: &GroupStore| {
                 for n in 0..4 {
-                    let table = n * IN_A_TABLE..(n + 1) * IN_A_TABLE;
+                    let table = n * ENTRIES_PER_TABLE..(n + 1) * ENTRIES_PER_TABLE;
                     write(store, table.filter(|index| !gap.contains(index)));
                 }
             };
-            assert_eq!(found(fill).await.0, Some(gap.start));
+            assert_eq!(find_gap(fill).await.0, Some(gap.start));
         }
     }
 
     #[tokio::test]
-    async fn what_was_truncated_is_no_gap() {
+    async fn truncation_is_not_a_gap() {
         let fill = |added: u64| {
             move |store: &GroupStore| {
                 write(store, 0..100);
@@ -150,7 +153,7 @@ mod tests {
             }
         };
         for added in [0, 5, 50] {
-            assert_eq!(found(fill(added)).await.0, None);
+            assert_eq!(find_gap(fill(added)).await.0, None);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A replicated group as the rest of the process sees it.
+//! The public interface of a Raft group.
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -13,21 +13,21 @@ use tokio::time::timeout;
 
 use crate::Error;
 use crate::channels::{Channels, Dial};
-use crate::compaction::keep_compacting;
-use crate::compare::keep_comparing;
+use crate::compaction::run_compaction;
+use crate::compare::run_comparison;
 use crate::config::Config;
 use crate::digest::Digest;
-use crate::ending::{refuse_diverged, supervise};
+use crate::ending::{check_not_diverged, supervise};
 use crate::log::LogStore;
+use crate::log_size::LogSize;
 use crate::machine::Machine;
 use crate::network::Network;
 use crate::reader::StateReader;
-use crate::state::{Machinery, StateMachine};
+use crate::state::{SharedState, StateMachine};
 use crate::store::Store;
-use crate::types::Types;
-use crate::volume::Volume;
+use crate::types::TypeConfig;
 
-/// One replica of a group. Clones are the same replica.
+/// One replica of a Raft group. Clones refer to the same replica.
 pub struct Group<M: Machine> {
     pub(crate) inner: Arc<Inner<M>>,
 }
@@ -40,168 +40,168 @@ impl<M: Machine> Clone for Group<M> {
 
 pub(crate) struct Inner<M: Machine> {
     config: Config,
-    raft: Raft<Types, StateMachine<M>>,
-    machinery: Arc<Machinery>,
+    raft: Raft<TypeConfig, StateMachine<M>>,
+    shared_state: Arc<SharedState>,
     channels: Arc<Channels>,
-    volume: Arc<Volume>,
+    log_size: Arc<LogSize>,
     leadership: watch::Receiver<Leadership>,
-    /// There was something on disk when it started.
-    found: bool,
-    /// Why it has ended.
+    /// Whether the store held a vote at startup.
+    had_vote: bool,
+    /// The reason why the replica stopped, once it has.
     pub(crate) ended: watch::Sender<Option<Error>>,
     /// See [`Status::differing`].
     pub(crate) differing: Mutex<Vec<u64>>,
     closing: watch::Sender<bool>,
-    /// When a leader spoke last.
-    pub(crate) heard: Mutex<Instant>,
+    /// When the last append request from a leader arrived.
+    pub(crate) last_append: Mutex<Instant>,
 }
 
-/// Where a command ended up.
+/// The result of a committed command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposed {
-    /// Its index in the log: its revision.
+    /// The command's log index, which is its revision.
     pub index: u64,
     /// The response of [`Machine::apply`].
     pub response: Vec<u8>,
 }
 
-/// A quorum said that this replica leads.
+/// A quorum's confirmation that this replica is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proof {
-    /// In this term. [`Leadership`] may not show it yet.
+    /// The confirmed term. [`Leadership`] may not show it yet.
     pub term: u64,
-    /// Everything is committed up to this index, which is at or after the first entry of the term.
+    /// The commit index, which is at or after the first entry of the term.
     pub index: u64,
 }
 
-/// Who leads, as far as this replica knows.
+/// The current leader, as far as this replica knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The leader of this term, once known.
     pub leader: Option<u64>,
-    /// Where it is reached.
+    /// The leader's address.
     pub leader_address: Option<String>,
-    /// The term, which only grows.
+    /// The current term. It never decreases.
     pub term: u64,
-    /// This replica leads, or believes so: only a quorum can tell.
+    /// Whether this replica believes that it is the leader. Only a quorum can confirm that.
     pub is_leader: bool,
 }
 
-/// How a replica stands.
+/// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This replica.
+    /// This replica's node id.
     pub node: u64,
-    /// The leader that it knows.
+    /// The leader, if known.
     pub leader: Option<u64>,
-    /// Its term.
+    /// The current term.
     pub term: u64,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// Index up to which it knows entries to be committed.
+    /// The highest index known to be committed.
     pub committed: u64,
-    /// Index of its last entry.
+    /// Index of the last log entry.
     pub last_log: u64,
-    /// About how many bytes the entries of its log take.
+    /// Approximate size of the log in bytes.
     pub log_bytes: u64,
-    /// Everyone in the group.
+    /// All members of the group.
     pub members: Vec<Member>,
     /// The digest of the state at `applied`.
     pub digest: Digest,
-    /// Voters whose state was seen to differ from this replica's, which goes on: either a majority of the voters agrees
-    /// with it, or nobody can tell who is right.
+    /// Voters whose state differs from this replica's. This replica keeps running, because either a majority
+    /// of the voters agree with it or no state has a majority.
     pub differing: Vec<u64>,
 }
 
-/// One replica of a group, as another sees it.
+/// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its number.
+    /// The member's node id.
     pub node: u64,
-    /// Where it is reached.
+    /// The member's address.
     pub address: String,
-    /// It counts for a quorum; else it only learns.
+    /// Whether the member is a voter. Otherwise it is a learner.
     pub voter: bool,
-    /// On the leader: index up to which its log equals the leader's.
+    /// The highest index at which the member's log matches the leader's. Known only on the leader.
     pub matched: Option<u64>,
 }
 
 impl<M: Machine> Group<M> {
-    /// Starts this replica with what its store holds. A replica with an empty store waits: for [`Group::bootstrap`], or
-    /// to be added by the others.
+    /// Starts this replica from the contents of `store`. With an empty store, the replica waits for
+    /// [`Group::bootstrap`] or to be added to an existing group.
     ///
     /// # Errors
-    /// The configuration contradicts itself, the store is damaged, or an earlier start has found its state to be
-    /// another than the others'.
+    /// Fails if the configuration is inconsistent, the store is damaged, or an earlier run found that the
+    /// state has diverged.
     pub async fn start(
         config: Config,
         store: &Store,
         machine: Arc<M>,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, Error> {
-        let started = Self::begin(config, store, machine, dial).await;
+        let started = Self::start_inner(config, store, machine, dial).await;
         started.map_err(|error| match error {
-            Error::Storage(text) => store.shared.database.fault_of(text),
+            Error::Storage(text) => store.shared.database.classify_error(text),
             other => other,
         })
     }
 
-    async fn begin(
+    async fn start_inner(
         config: Config,
         store: &Store,
         machine: Arc<M>,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, Error> {
         let rows = Arc::new(store.group(config.group)?);
-        refuse_diverged(&rows)?;
+        check_not_diverged(&rows)?;
         let fault = rows.shared.database.fault();
-        let machinery = Machinery::open(Arc::clone(&rows), config.changes_kept)?;
+        let shared_state = SharedState::open(Arc::clone(&rows), config.changes_kept)?;
         let channels = Arc::new(Channels::new(config.group, dial, Arc::clone(&config.features)));
         let mut log = LogStore::open(Arc::clone(&rows))?;
-        let (found, volume) = (log.read_vote().await?.is_some(), Arc::clone(log.volume()));
+        let (had_vote, log_size) = (log.read_vote().await?.is_some(), Arc::clone(log.log_size()));
         let network = Network {
             node: config.node,
             channels: Arc::clone(&channels),
             store: rows,
-            volume: Arc::clone(&volume),
+            log_size: Arc::clone(&log_size),
         };
-        let states = StateMachine::open(Arc::clone(&machinery), Arc::clone(&machine))?;
+        let states = StateMachine::open(Arc::clone(&shared_state), Arc::clone(&machine))?;
         let raft = Raft::build(config.node, config.raft()?, network, log, states)
             .await
             .map_err(|e| Error::Storage(e.to_string()))?;
-        let state = StateReader::new(&machinery.store)?;
+        let state = StateReader::new(&shared_state.store)?;
         machine.restored(state.applied(), &state).map_err(|e| Error::Storage(e.to_string()))?;
         drop(state);
-        machinery.go_live();
+        shared_state.go_live();
         let leadership = watch_leadership(config.node, raft.server_metrics());
         raft.run();
         let (ended, closing) = (watch::channel(None).0, watch::channel(false).0);
-        let (differing, heard) = (Mutex::default(), Mutex::new(Instant::now()));
+        let (differing, last_append) = (Mutex::default(), Mutex::new(Instant::now()));
         let inner = Inner {
             config,
             raft,
-            machinery,
+            shared_state,
             channels,
-            volume,
+            log_size,
             leadership,
-            found,
+            had_vote,
             ended,
             differing,
             closing,
-            heard,
+            last_append,
         };
         let group = Self { inner: Arc::new(inner) };
-        group.spawn_drivers(fault);
+        group.spawn_tasks(fault);
         group.lead_if_alone().await.map_err(|e| Error::Stopped(e.to_string()))?;
         Ok(group)
     }
 
-    fn spawn_drivers(&self, fault: watch::Receiver<Option<Error>>) {
+    fn spawn_tasks(&self, fault: watch::Receiver<Option<Error>>) {
         tokio::spawn(supervise(Arc::downgrade(&self.inner), fault));
-        self.spawn_until_closed(keep_comparing(Arc::downgrade(&self.inner), self.config().compare));
+        self.spawn_until_closed(run_comparison(Arc::downgrade(&self.inner), self.config().compare));
         if let Some(bytes_max) = self.config().log_bytes_max {
-            let volume = Arc::clone(&self.inner.volume);
-            self.spawn_until_closed(keep_compacting(Arc::downgrade(&self.inner), volume, bytes_max));
+            let log_size = Arc::clone(&self.inner.log_size);
+            self.spawn_until_closed(run_compaction(Arc::downgrade(&self.inner), log_size, bytes_max));
         }
     }
 
@@ -219,17 +219,20 @@ impl<M: Machine> Group<M> {
         inner.upgrade().map(|inner| Self { inner })
     }
 
-    /// Where nobody else can lead, there is no point in waiting for an election timeout.
-    async fn lead_if_alone(&self) -> Result<(), Fatal<Types>> {
-        let voters =
-            |state: &RaftState<Types>| state.membership_state.effective().voter_ids().collect::<Vec<_>>();
+    /// Starts an election at once if this replica is the only voter, instead of waiting for the election
+    /// timeout.
+    async fn lead_if_alone(&self) -> Result<(), Fatal<TypeConfig>> {
+        let voters = |state: &RaftState<TypeConfig>| {
+            state.membership_state.effective().voter_ids().collect::<Vec<_>>()
+        };
         if self.raft().with_raft_state(voters).await? == [self.config().node] {
             self.raft().trigger().elect(false).await?;
         }
         Ok(())
     }
 
-    /// A leader without followers has nobody to tell that it lives: it sleeps until there is something to do.
+    /// Disables openraft's timer while this replica is the leader and only member, since it has no heartbeats
+    /// to send.
     pub(crate) fn tick_unless_alone(&self) {
         let metrics = self.raft().metrics();
         let now = metrics.borrow_watched();
@@ -238,88 +241,90 @@ impl<M: Machine> Group<M> {
         self.raft().runtime_config().tick(!alone);
     }
 
-    /// Makes a new group of this replica alone, reached at `address`.
+    /// Bootstraps a new group whose only member is this replica, reachable at `address`.
     ///
     /// # Errors
-    /// The replica belongs to a group already.
+    /// Fails if the replica already belongs to a group.
     pub async fn bootstrap(&self, address: &str) -> Result<(), Error> {
         let members = std::collections::BTreeMap::from([(self.config().node, BasicNode::new(address))]);
         self.raft().initialize(members).await.map_err(|e| Error::Membership(e.to_string()))
     }
 
-    /// Whether this replica belongs to a group, by what is on its disk or by what others have sent it.
+    /// Returns whether this replica belongs to a group, according to its store or to entries that it has
+    /// received.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
-        self.inner.found || self.raft().metrics().borrow_watched().last_log_index.is_some()
+        self.inner.had_vote || self.raft().metrics().borrow_watched().last_log_index.is_some()
     }
 
-    /// The state at this moment. Not linearizable by itself: see [`Group::read_barrier`].
+    /// Returns a snapshot of the local state. For a linearizable read, call [`Group::read_barrier`] first.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store cannot be read.
     pub fn reader(&self) -> Result<StateReader, Error> {
-        Ok(StateReader::new(&self.machinery().store)?)
+        Ok(StateReader::new(&self.shared_state().store)?)
     }
 
-    /// The change rows after index `after`, at most `limit`, in order.
+    /// Returns up to `limit` change rows after index `after`, in order.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if rows in between are gone.
+    /// [`Error::Compacted`] if some of them have been compacted.
     pub fn changes(&self, after: u64, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, Error> {
         let reader = self.reader()?;
-        let floor = reader.standing().changes_floor;
+        let floor = reader.state_meta().changes_floor;
         if after < floor {
             return Err(Error::Compacted { oldest: floor + 1 });
         }
         Ok(reader.changes(after, limit)?)
     }
 
-    /// Waits until the local state is at `index` or later.
+    /// Waits until the local state has reached `index`.
     ///
     /// # Errors
-    /// [`Error::Late`] if it isn't by then.
-    pub async fn wait_applied(&self, index: u64, patience: Duration) -> Result<(), Error> {
-        let mut applied = self.machinery().applied();
-        let reached = timeout(patience, applied.wait_for(|applied| *applied >= index)).await;
+    /// [`Error::Late`] if that takes longer than `max_wait`.
+    pub async fn wait_applied(&self, index: u64, max_wait: Duration) -> Result<(), Error> {
+        let mut applied = self.shared_state().applied();
+        let reached = timeout(max_wait, applied.wait_for(|applied| *applied >= index)).await;
         match reached {
             Ok(Ok(_)) => Ok(()),
             _ => {
                 self.running()?;
-                Err(Error::Late { index, applied: self.machinery().standing().index() })
+                Err(Error::Late { index, applied: self.shared_state().state_meta().index() })
             }
         }
     }
 
-    /// The index of the last applied entry, as it moves.
+    /// Returns a watch of the last applied index.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<u64> {
-        self.machinery().applied()
+        self.shared_state().applied()
     }
 
-    /// Who leads, as it changes.
+    /// Returns a watch of the current leader.
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
 
-    /// Whether this replica has known of no majority for so long: it leads and has no answer from one, or has not heard from a leader.
+    /// Returns whether this replica has been out of contact with a majority for `max_wait`: as the leader it
+    /// has had no response from a quorum, or as a follower it has not heard from a leader.
     #[must_use]
-    pub fn is_cut_off(&self, patience: Duration) -> bool {
+    pub fn is_cut_off(&self, max_wait: Duration) -> bool {
         let metrics = self.raft().metrics();
         let now = metrics.borrow_watched();
         let is_alone = now.membership_config.membership().voter_ids().count() == 1;
         let is_silent = match now.state {
-            ServerState::Leader => now.last_quorum_acked.is_some_and(|at| at.elapsed() > patience),
-            _ => self.inner.heard.lock().elapsed() > patience,
+            ServerState::Leader => now.last_quorum_acked.is_some_and(|at| at.elapsed() > max_wait),
+            _ => self.inner.last_append.lock().elapsed() > max_wait,
         };
         !is_alone && is_silent
     }
 
-    /// How this replica stands.
+    /// Returns this replica's status.
     #[must_use]
     pub fn status(&self) -> Status {
         let metrics = self.raft().metrics().borrow_watched().clone();
-        let standing = self.machinery().standing();
+        let state_meta = self.shared_state().state_meta();
         let membership = metrics.membership_config.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
         let matched = |node: &u64| {
@@ -336,46 +341,46 @@ impl<M: Machine> Group<M> {
             node: self.config().node,
             leader: metrics.current_leader,
             term: metrics.current_term,
-            applied: standing.index(),
-            committed: metrics.local_committed.map_or(0, |id| id.index).max(standing.index()),
+            applied: state_meta.index(),
+            committed: metrics.local_committed.map_or(0, |id| id.index).max(state_meta.index()),
             last_log: metrics.last_log_index.unwrap_or(0),
-            log_bytes: self.inner.volume.bytes(),
+            log_bytes: self.inner.log_size.bytes(),
             members: members.collect(),
-            digest: standing.digest,
+            digest: state_meta.digest,
             differing: self.inner.differing.lock().clone(),
         }
     }
 
-    /// Makes the state durable and lets the log up to it go.
+    /// Triggers a flush of the state, after which the log up to that point can be purged.
     ///
     /// # Errors
-    /// The replica has stopped.
+    /// Fails if the replica has stopped.
     pub async fn compact(&self) -> Result<(), Error> {
         self.raft().trigger().snapshot().await.map_err(|e| Error::Stopped(e.to_string()))
     }
 
-    /// Stops this replica; if it leads, another takes over first.
+    /// Stops this replica. If it is the leader, it first transfers leadership to another voter.
     pub async fn shutdown(&self) {
         if self.inner.leadership.borrow().is_leader
-            && let Some(heir) = self.heir()
+            && let Some(heir) = self.best_successor()
         {
-            self.hand_over(heir).await;
+            self.transfer_leadership(heir).await;
         }
         self.inner.closing.send_replace(true);
-        self.end(Error::Stopped("it was told to".to_owned())).await;
-        // Where it had ended before, that may still be under way.
+        self.stop(Error::Stopped("it was told to".to_owned())).await;
+        // If the replica had already stopped, that shutdown may still be in progress.
         if let Err(error) = self.raft().shutdown().await {
             tracing::error!(%error, group = self.config().group, "a replica ended badly");
         }
     }
 
-    /// The voter that lags the least.
-    fn heir(&self) -> Option<u64> {
+    /// Returns the other voter with the most complete log.
+    fn best_successor(&self) -> Option<u64> {
         let others = self.status().members.into_iter().filter(|m| m.voter && m.node != self.config().node);
         others.max_by_key(|member| member.matched).map(|member| member.node)
     }
 
-    async fn hand_over(&self, heir: u64) {
+    async fn transfer_leadership(&self, heir: u64) {
         if self.raft().trigger().transfer_leader(heir).await.is_err() {
             return;
         }
@@ -390,12 +395,12 @@ impl<M: Machine> Group<M> {
         &self.inner.config
     }
 
-    pub(crate) fn raft(&self) -> &Raft<Types, StateMachine<M>> {
+    pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateMachine<M>> {
         &self.inner.raft
     }
 
-    pub(crate) fn machinery(&self) -> &Machinery {
-        &self.inner.machinery
+    pub(crate) fn shared_state(&self) -> &SharedState {
+        &self.inner.shared_state
     }
 
     pub(crate) fn channels(&self) -> &Channels {
@@ -403,10 +408,10 @@ impl<M: Machine> Group<M> {
     }
 }
 
-/// Follows openraft's metrics for as long as the replica runs.
+/// Derives the leadership watch from openraft's metrics until the replica stops.
 fn watch_leadership(
     node: u64,
-    mut metrics: openraft::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    mut metrics: openraft::alias::WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
 ) -> watch::Receiver<Leadership> {
     let (sender, receiver) = watch::channel(Leadership::default());
     tokio::spawn(async move {
@@ -421,13 +426,13 @@ fn watch_leadership(
                 break;
             }
         }
-        // It has stopped: whoever leads now, it will not hear of it.
+        // The replica has stopped and will not learn of further leaders.
         sender.send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
     });
     receiver
 }
 
-fn leadership(node: u64, metrics: &RaftServerMetrics<Types>) -> Leadership {
+fn leadership(node: u64, metrics: &RaftServerMetrics<TypeConfig>) -> Leadership {
     let leader = metrics.current_leader;
     let at = leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
     Leadership {

@@ -1,8 +1,8 @@
-//! Replicated groups: openraft over gRPC, log and state machine in RocksDB.
+//! Raft groups: openraft over gRPC, with the log and the state machine in RocksDB.
 //!
-//! A [`Store`] is the one RocksDB of a process. A [`Group`] is one Raft group in it: an ordered log of commands that a
-//! [`Machine`] applies, the same on each replica. The index of a command in the log is its revision. [`service`] makes
-//! the groups of a process reachable for their peers.
+//! A [`Store`] is a RocksDB instance. A [`Group`] is one Raft group in a store: an ordered log of commands
+//! that a [`Machine`] applies identically on every replica. A command's log index is its revision.
+//! [`service`] exposes the groups of a process to their peers.
 //!
 //! ```text
 //!   propose ─▶ leader: log append ─┬─▶ flusher thread (one fdatasync for all groups) ─┐
@@ -11,8 +11,8 @@
 //!       response ◀── publish ◀── one batch: rows, change rows, applied, digest ◀── Machine::apply
 //! ```
 //!
-//! The state is written without the write-ahead log: after a crash it is as old as its last flush, and the log is
-//! applied again from there. The log is therefore never purged beyond what is flushed.
+//! The state is written without RocksDB's write-ahead log. After a crash it reverts to its last flush, and
+//! the Raft log is replayed from there. The Raft log is therefore never purged beyond the flushed state.
 
 mod channels;
 mod compaction;
@@ -22,10 +22,12 @@ mod digest;
 mod ending;
 mod error;
 mod features;
+mod force_recover;
 mod forward;
 mod gaps;
 mod group;
 mod log;
+mod log_size;
 mod machine;
 mod membership;
 mod network;
@@ -39,18 +41,16 @@ mod store;
 mod submit;
 #[cfg(test)]
 mod suite;
-mod survivor;
 mod types;
-mod volume;
 
 pub use channels::{Dial, tune};
 pub use config::{COMMAND_SIZE_MAX, Config, MESSAGE_SIZE_MAX};
 pub use error::{Error, replacement};
 pub use features::Features;
+pub use force_recover::go_on_alone;
 pub use group::{Group, Leadership, Member, Proof, Proposed, Status};
 pub use machine::{Applied, Machine};
 pub use reader::StateReader;
 pub use seed::Beginning;
 pub use service::{Hosted, RaftService, service};
 pub use store::Store;
-pub use survivor::go_on_alone;

@@ -1,4 +1,4 @@
-//! The log of a group in RocksDB, as openraft wants it.
+//! openraft's log storage, implemented on RocksDB.
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -12,10 +12,10 @@ use rocksdb::{Range, WriteBatch};
 use crate::Error;
 use crate::config::APPEND_BYTES_MAX;
 use crate::gaps::first_gap;
-use crate::reader::{below, walk};
-use crate::store::{GroupStore, standing};
-use crate::types::{Entry, LogId, Types, Vote, decode, encode, io_error};
-use crate::volume::{Step, Volume};
+use crate::log_size::{LogSize, Segment};
+use crate::reader::{upper_bound, walk};
+use crate::store::{GroupStore, state_meta};
+use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode, io_error};
 
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";
@@ -25,48 +25,49 @@ const PURGED: &[u8] = b"purged";
 #[derive(Clone)]
 pub(crate) struct LogStore {
     store: Arc<GroupStore>,
-    /// The stored vote: it is read around every read of entries.
+    /// A cache of the stored vote, which openraft reads around every read of entries.
     vote: Arc<RwLock<Option<Vote>>>,
-    volume: Arc<Volume>,
+    log_size: Arc<LogSize>,
 }
 
-/// Into so many parts the log is measured that a start finds.
-const PARTS: u64 = 64;
+/// Number of segments in which the size of an existing log is estimated at startup.
+const ESTIMATE_SEGMENTS: u64 = 64;
 
 impl LogStore {
     pub(crate) fn open(store: Arc<GroupStore>) -> Result<Self, Error> {
         let vote = Arc::new(RwLock::new(store.meta(VOTE)?));
-        let mut log = Self { store, vote, volume: Arc::new(Volume::new([])) };
-        if let Some(reason) = log.fault()? {
+        let mut log = Self { store, vote, log_size: Arc::new(LogSize::new([])) };
+        if let Some(reason) = log.find_damage()? {
             return Err(log.store.shared.database.damaged(reason));
         }
-        log.volume = Arc::new(Volume::new(log.measured()?));
+        log.log_size = Arc::new(LogSize::new(log.estimate_size()?));
         Ok(log)
     }
 
-    /// How many bytes its entries take.
-    pub(crate) fn volume(&self) -> &Arc<Volume> {
-        &self.volume
+    /// Returns the size tracker of this log.
+    pub(crate) fn log_size(&self) -> &Arc<LogSize> {
+        &self.log_size
     }
 
-    /// About what is there, by RocksDB's index: no entry is read for it. What was not flushed is not counted.
-    fn measured(&self) -> io::Result<Vec<Step>> {
+    /// Estimates the size of the existing log from RocksDB's index, without reading entries. Unflushed
+    /// entries are not counted.
+    fn estimate_size(&self) -> io::Result<Vec<Segment>> {
         let Some(last) = self.last()? else { return Ok(Vec::new()) };
         let first = self.store.meta::<LogId>(PURGED)?.map_or(0, |id| id.index + 1);
-        let width = (last.index - first) / PARTS + 1;
-        let bounds: Vec<_> = (0..=PARTS).map(|part| first + part * width).collect();
+        let width = (last.index - first) / ESTIMATE_SEGMENTS + 1;
+        let bounds: Vec<_> = (0..=ESTIMATE_SEGMENTS).map(|part| first + part * width).collect();
         let keys: Vec<_> = bounds.iter().copied().map(key).collect();
         let ranges: Vec<_> = keys.windows(2).map(|pair| Range::new(&pair[0], &pair[1])).collect();
         let sizes = self.store.db().get_approximate_sizes_cf(&self.store.log_family()?, &ranges);
-        let steps = bounds.into_iter().zip(sizes).map(|(first, bytes)| Step { first, bytes });
-        Ok(steps.filter(|step| step.first <= last.index).collect())
+        let segments = bounds.into_iter().zip(sizes).map(|(first, bytes)| Segment { first, bytes });
+        Ok(segments.filter(|segment| segment.first <= last.index).collect())
     }
 
-    /// What is missing where entries don't follow each other, or the state doesn't reach to the first one: files of the
-    /// store that RocksDB did not miss.
-    fn fault(&self) -> io::Result<Option<String>> {
+    /// Checks that the log has no gaps and that the state reaches its first entry, and describes any problem.
+    /// This detects lost files that RocksDB itself did not notice.
+    fn find_damage(&self) -> io::Result<Option<String>> {
         let purged = self.store.meta::<LogId>(PURGED)?.map(|id| id.index);
-        let applied = self.store.with_state(standing)?.index();
+        let applied = self.store.with_state(state_meta)?.index();
         if let Some(purged) = purged.filter(|purged| *purged > applied) {
             return Ok(Some(format!("the state ends at index {applied}, and the log begins after {purged}")));
         }
@@ -86,7 +87,7 @@ impl LogStore {
         *self.vote.read()
     }
 
-    /// Returns when the entry is on disk.
+    /// Appends an entry and waits until it is durable.
     pub(crate) async fn append_durably(&self, entry: Entry) -> io::Result<()> {
         self.add([entry])?;
         self.store.shared.flusher.flushed().await
@@ -102,11 +103,12 @@ impl LogStore {
             sizes.push((entry.log_id.index, row.len()));
         }
         self.write(batch)?;
-        sizes.into_iter().for_each(|(index, bytes)| self.volume.append(index, bytes));
+        sizes.into_iter().for_each(|(index, bytes)| self.log_size.append(index, bytes));
         Ok(())
     }
 
-    /// Entries `from..to`, in one atomic read, until `bytes_max` is passed.
+    /// Reads the entries `from..to` in one atomic read. Stops at `bytes_max`, but always returns the first
+    /// entry.
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let family = self.store.log_family()?;
         let mut entries = Vec::new();
@@ -116,7 +118,7 @@ impl LogStore {
             return Ok(entries);
         }
         let mut bytes = 0;
-        let rows = self.store.db().raw_iterator_cf_opt(&family, below(&key(to)));
+        let rows = self.store.db().raw_iterator_cf_opt(&family, upper_bound(&key(to)));
         walk(rows, &key(from), |_, value| {
             bytes += value.len();
             if entries.is_empty() || bytes <= bytes_max {
@@ -127,7 +129,7 @@ impl LogStore {
         Ok(entries)
     }
 
-    /// With the next flush it is durable.
+    /// Writes a batch, which becomes durable with the next flush.
     fn write(&self, batch: WriteBatch) -> io::Result<()> {
         self.store.shared.database.write(batch)
     }
@@ -138,7 +140,7 @@ impl LogStore {
     }
 }
 
-impl RaftLogReader<Types> for LogStore {
+impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -165,10 +167,10 @@ impl RaftLogReader<Types> for LogStore {
     }
 }
 
-impl RaftLogStorage<Types> for LogStore {
+impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let last_purged_log_id = self.store.meta(PURGED)?;
         let last_log_id = self.last()?.or(last_purged_log_id);
         Ok(LogState { last_purged_log_id, last_log_id })
@@ -189,10 +191,10 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // Not flushed by itself: the next flush takes it along, and an older value is only an older truth.
+        // This write waits for the next flush. If it is lost, the older commit index is still correct.
         let value = encode(&committed)?;
         let written = self.store.db().put_cf(&self.store.meta_family()?, COMMITTED, value);
-        // The first error of the disk says what is wrong; those after it only that there was one.
+        // Record the error, because only the first disk error names the cause.
         written.map_err(|error| self.store.shared.database.failed(error))
     }
 
@@ -200,7 +202,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(self.store.meta::<Option<LogId>>(COMMITTED)?.flatten())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -215,12 +217,13 @@ impl RaftLogStorage<Types> for LogStore {
         let mut batch = WriteBatch::default();
         self.remove(&mut batch, from, u64::MAX)?;
         self.write(batch)?;
-        self.volume.truncate(from);
+        self.log_size.truncate(from);
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        // The state is rebuilt from the log after a crash: what the log forgets must be on disk in the state.
+        // After a crash the state is rebuilt from the log, so the state must be flushed before its entries
+        // are purged.
         let store = Arc::clone(&self.store);
         tokio::task::spawn_blocking(move || store.flush_state(log_id.index))
             .await
@@ -230,7 +233,7 @@ impl RaftLogStorage<Types> for LogStore {
         batch.put_cf(&self.store.meta_family()?, PURGED, encode(&log_id)?);
         self.remove(&mut batch, from, log_id.index + 1)?;
         self.write(batch)?;
-        self.volume.purge(log_id.index);
+        self.log_size.purge(log_id.index);
         Ok(())
     }
 }

@@ -1,20 +1,20 @@
-//! What a group replicates: a deterministic machine over rows.
+//! The interface of the deterministic state machine that a group replicates.
 use bytes::Bytes;
 use revoq_rows::{ReadError, Reader, Write};
 
-/// A deterministic state machine. It owns no state: it reads rows and answers which rows to write, so that the same
-/// log makes the same rows on each replica.
+/// A deterministic state machine.
 ///
-/// All calls come from one task, in the order of the log.
+/// It holds no state of its own: it reads rows and returns the rows to write, so the same log produces the
+/// same rows on every replica. All methods are called from one task, in log order.
 pub trait Machine: Send + Sync + 'static {
-    /// What [`Machine::publish`] hands on in this process.
+    /// The event type that [`Machine::publish`] delivers within this process.
     type Event: Send + Sync + 'static;
 
-    /// Judges the command at `index` against the rows as they are after all commands before it. Slices of the command can be
-    /// kept without copying it.
+    /// Evaluates the command at `index` against the rows left by all earlier commands. Slices of `command`
+    /// can be retained without copying.
     ///
     /// # Errors
-    /// A row that cannot be read stops the replica: going on would make its state differ from the others'.
+    /// An unreadable row stops the replica, because continuing would make its state diverge.
     fn apply(
         &self,
         reader: &dyn Reader,
@@ -22,25 +22,26 @@ pub trait Machine: Send + Sync + 'static {
         command: &Bytes,
     ) -> Result<Applied<Self::Event>, ReadError>;
 
-    /// After a batch is written, before its proposers are answered: in order, once each. `applied` may exceed the last
-    /// event's index.
+    /// Delivers the events of a batch, in order and exactly once, after the batch is written and before its
+    /// proposers get their responses. `applied` may exceed the index of the last event.
     fn publish(&self, applied: u64, events: Vec<(u64, Self::Event)>);
 
-    /// A snapshot replaced the state, or start-up finished: everything at `applied` is new, and is what `state` reads.
+    /// Called when startup has finished or a snapshot has replaced the state. `state` reads the new state,
+    /// which is at index `applied`.
     ///
     /// # Errors
-    /// A row that cannot be read.
+    /// Fails if a row cannot be read.
     fn restored(&self, applied: u64, state: &dyn Reader) -> Result<(), ReadError>;
 }
 
-/// What one command does.
+/// The effects of one command.
 pub struct Applied<E> {
-    /// The rows that it changes.
+    /// The changes to the rows.
     pub writes: Vec<Write>,
-    /// The row of [`crate::Group::changes`] for this index.
+    /// The row that [`crate::Group::changes`] returns for this index.
     pub change: Option<Vec<u8>>,
-    /// What the proposer is answered.
+    /// The response to the proposer.
     pub response: Vec<u8>,
-    /// What is published once the rows are written.
+    /// The event to publish once the rows are written.
     pub event: Option<E>,
 }

@@ -1,4 +1,4 @@
-//! Adding and removing replicas: a new one learns first and votes when it has caught up.
+//! Adding and removing replicas. A new replica joins as a learner and becomes a voter once it has caught up.
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,75 +9,79 @@ use tokio::time::{sleep, timeout};
 
 use crate::Error;
 use crate::config::MEMBERSHIP_TIMEOUT;
-use crate::forward::{Change, write_error};
+use crate::forward::{MembershipChange, write_error};
 use crate::group::{Group, Member};
 use crate::machine::Machine;
 use crate::types::encode;
 
-/// Between two tries while another change of the membership is under way.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
+/// The delay between retries while another membership change is in progress.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-async fn in_time(work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+async fn with_timeout(work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
     let late = || Error::Membership(format!("not done within {MEMBERSHIP_TIMEOUT:?}"));
     timeout(MEMBERSHIP_TIMEOUT, work).await.unwrap_or_else(|_| Err(late()))
 }
 
 impl<M: Machine> Group<M> {
-    /// Adds the replica `node`, reached at `address`, or gives it a new address. Returns when it votes.
+    /// Adds replica `node` at `address`, or updates its address. Returns once it is a voter.
     ///
     /// # Errors
-    /// It did not catch up in time: then it goes on learning, and the call can be made again.
+    /// Fails if the replica does not catch up in time. It then remains a learner, and the call can be
+    /// retried.
     pub async fn add_replica(&self, node: u64, address: &str) -> Result<(), Error> {
-        self.change(&Change::Add { node, address: address.to_owned() }).await
+        self.request_change(&MembershipChange::Add { node, address: address.to_owned() }).await
     }
 
-    /// Adds replicas in one change: one that was alone gets two beside it at once, so that it never hangs on a single other one. On the
-    /// leader only.
+    /// Adds several replicas in one membership change. A single replica can thus grow to three without ever
+    /// depending on one other replica for its quorum. Must be called on the leader.
     ///
     /// # Errors
-    /// As [`Group::add_replica`].
+    /// As for [`Group::add_replica`].
     pub async fn add_replicas(&self, replicas: &[(u64, &str)]) -> Result<(), Error> {
-        self.leads()?;
-        in_time(self.add_here(replicas)).await
+        self.check_leader()?;
+        with_timeout(self.add_local(replicas)).await
     }
 
-    /// Removes the replica `node`. Removing one that is not there is a success.
+    /// Removes replica `node`. Succeeds if it is not a member.
     ///
     /// # Errors
-    /// It is the last one, or the others cannot agree in time.
+    /// Fails if it is the last replica, or if the change is not committed in time.
     pub async fn remove_replica(&self, node: u64) -> Result<(), Error> {
-        self.change(&Change::Remove { node }).await
+        self.request_change(&MembershipChange::Remove { node }).await
     }
 
-    async fn change(&self, change: &Change) -> Result<(), Error> {
+    async fn request_change(&self, change: &MembershipChange) -> Result<(), Error> {
         let payload = encode(change)?;
-        let here = || self.change_here(change.clone());
-        // The leader gives up first, so that its reason arrives.
-        let patience = MEMBERSHIP_TIMEOUT + Duration::from_secs(5);
-        self.at_leader(here, Kind::Membership, || payload.clone(), patience).await
+        let local = || self.change_local(change.clone());
+        // Let the leader time out first, so that the caller gets the leader's error.
+        let request_timeout = MEMBERSHIP_TIMEOUT + Duration::from_secs(5);
+        self.at_leader(local, Kind::Membership, || payload.clone(), request_timeout).await
     }
 
-    /// As [`Group::add_replica`] and [`Group::remove_replica`], on the leader only.
-    pub(crate) async fn change_here(&self, change: Change) -> Result<(), Error> {
-        self.leads()?;
+    /// Like [`Group::add_replica`] and [`Group::remove_replica`], but without forwarding.
+    pub(crate) async fn change_local(&self, change: MembershipChange) -> Result<(), Error> {
+        self.check_leader()?;
         match change {
-            Change::Add { node, address } => in_time(self.add_here(&[(node, &address)])).await,
-            Change::Remove { node } => in_time(self.remove_here(node)).await,
+            MembershipChange::Add { node, address } => {
+                with_timeout(self.add_local(&[(node, &address)])).await
+            }
+            MembershipChange::Remove { node } => with_timeout(self.remove_local(node)).await,
         }
     }
 
-    async fn add_here(&self, replicas: &[(u64, &str)]) -> Result<(), Error> {
+    async fn add_local(&self, replicas: &[(u64, &str)]) -> Result<(), Error> {
         let mut new = BTreeSet::new();
         for (node, address) in replicas {
-            if self.learn(*node, address).await? {
+            if self.add_learner(*node, address).await? {
                 new.insert(*node);
             }
         }
         if new.is_empty() { Ok(()) } else { self.commit(ChangeMembers::AddVoterIds(new)).await }
     }
 
-    /// Returns once the replica lags by less than a compaction. False: it votes already.
-    async fn learn(&self, node: u64, address: &str) -> Result<bool, Error> {
+    /// Adds a learner and waits until it lags by less than one compaction. Returns false if it is already a
+    /// voter.
+    async fn add_learner(&self, node: u64, address: &str) -> Result<bool, Error> {
         let at = BasicNode::new(address);
         match self.member(node) {
             Some(member) if member.address == address && member.voter => return Ok(false),
@@ -90,7 +94,7 @@ impl<M: Machine> Group<M> {
         Ok(true)
     }
 
-    async fn remove_here(&self, node: u64) -> Result<(), Error> {
+    async fn remove_local(&self, node: u64) -> Result<(), Error> {
         match self.member(node) {
             None => Ok(()),
             Some(member) if member.voter => {
@@ -106,7 +110,7 @@ impl<M: Machine> Group<M> {
                 Ok(_) => return Ok(()),
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                     ChangeMembershipError::InProgress(_),
-                ))) => sleep(BUSY_PAUSE).await,
+                ))) => sleep(RETRY_DELAY).await,
                 Err(error) => return Err(write_error(error)),
             }
         }

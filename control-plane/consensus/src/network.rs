@@ -1,4 +1,4 @@
-//! openraft's network over the `Raft` service.
+//! openraft's network interface, implemented on the `Raft` gRPC service.
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::channels::{CallError, Channels, Lane};
 use crate::config::APPEND_TIMEOUT;
+use crate::log_size::LogSize;
 use crate::snapshot::{self, Snapshot, SnapshotData};
 use crate::store::GroupStore;
-use crate::types::{Types, Vote, decode, encode};
-use crate::volume::Volume;
+use crate::types::{TypeConfig, Vote, decode, encode};
 
-/// Makes the clients that openraft asks for.
+/// Creates the per-peer clients for openraft.
 pub(crate) struct Network {
     pub(crate) node: u64,
     pub(crate) channels: Arc<Channels>,
     pub(crate) store: Arc<GroupStore>,
-    pub(crate) volume: Arc<Volume>,
+    pub(crate) log_size: Arc<LogSize>,
 }
 
 impl Network {
@@ -41,12 +41,12 @@ impl Network {
             lane,
             channels: Arc::clone(&self.channels),
             store: Arc::clone(&self.store),
-            volume: Arc::clone(&self.volume),
+            log_size: Arc::clone(&self.log_size),
         }
     }
 }
 
-impl RaftNetworkFactory<Types> for Network {
+impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
@@ -62,7 +62,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// One other replica, as one task of openraft sees it.
+/// A client for one other replica, used by one openraft task.
 pub(crate) struct Peer {
     node: u64,
     target: u64,
@@ -70,23 +70,24 @@ pub(crate) struct Peer {
     lane: Lane,
     channels: Arc<Channels>,
     store: Arc<GroupStore>,
-    volume: Arc<Volume>,
+    log_size: Arc<LogSize>,
 }
 
 impl Peer {
-    async fn call<Q: Serialize, A: DeserializeOwned>(
+    async fn call<Req: Serialize, Resp: DeserializeOwned>(
         &self,
         kind: Kind,
         action: RPCTypes,
-        question: &Q,
+        request: &Req,
         timeout: Duration,
-    ) -> Result<A, RPCError<Types>> {
-        let payload = encode(question).map_err(|e| NetworkError::new(&e))?;
-        let answer = self.channels.call(&self.address, self.target, self.lane, kind, payload, timeout).await;
-        answer.map_err(|e| self.rpc_error(&e, action)).and_then(|bytes| parse(&bytes))
+    ) -> Result<Resp, RPCError<TypeConfig>> {
+        let payload = encode(request).map_err(|e| NetworkError::new(&e))?;
+        let response =
+            self.channels.call(&self.address, self.target, self.lane, kind, payload, timeout).await;
+        response.map_err(|e| self.rpc_error(&e, action)).and_then(|bytes| parse(&bytes))
     }
 
-    fn rpc_error(&self, error: &CallError, action: RPCTypes) -> RPCError<Types> {
+    fn rpc_error(&self, error: &CallError, action: RPCTypes) -> RPCError<TypeConfig> {
         match error {
             CallError::Timeout(timeout) => {
                 Timeout { action, id: self.node, target: self.target, timeout: *timeout }.into()
@@ -97,12 +98,16 @@ impl Peer {
         }
     }
 
-    async fn send(&self, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
+    async fn send(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
         let probed = self.channels.probe(&self.address, self.target, APPEND_TIMEOUT).await;
         probed.map_err(|e| self.rpc_error(&e, RPCTypes::InstallSnapshot))?;
         let header = encode(&(self.target, vote, &snapshot.meta)).map_err(|e| NetworkError::new(&e))?;
         let mut client =
-            self.channels.client(&self.address, self.lane).map_err(|e| Unreachable::<Types>::new(&e))?;
+            self.channels.client(&self.address, self.lane).map_err(|e| Unreachable::<TypeConfig>::new(&e))?;
         let chunks =
             snapshot::stream(Arc::clone(&self.store), self.channels.group, header, snapshot.snapshot);
         match client.snapshot(ReceiverStream::new(chunks)).await {
@@ -112,15 +117,15 @@ impl Peer {
     }
 }
 
-impl RaftNetworkV2<Types> for Peer {
+impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<Types>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if rpc.entries.first().is_some_and(|first| self.volume.is_given_up(first.log_id.index)) {
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if rpc.entries.first().is_some_and(|first| self.log_size.is_marked_for_purge(first.log_id.index)) {
             let reason = "the entries that it lacks are about to go: it gets the state";
             return Err(NetworkError::new(&io::Error::other(reason)).into());
         }
@@ -130,17 +135,17 @@ impl RaftNetworkV2<Types> for Peer {
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.call(Kind::Vote, RPCTypes::Vote, &rpc, option.hard_ttl()).await
     }
 
     async fn pre_vote(
         &mut self,
-        rpc: VoteRequest<Types>,
+        rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.call(Kind::PreVote, RPCTypes::Vote, &rpc, option.hard_ttl()).await
     }
 
@@ -150,7 +155,7 @@ impl RaftNetworkV2<Types> for Peer {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let timeout = option.hard_ttl();
         tokio::select! {
             sent = tokio::time::timeout(timeout, self.send(vote, snapshot)) => match sent {
@@ -163,13 +168,13 @@ impl RaftNetworkV2<Types> for Peer {
 
     async fn transfer_leader(
         &mut self,
-        req: TransferLeaderRequest<Types>,
+        req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.call(Kind::TransferLeader, RPCTypes::TransferLeader, &req, option.hard_ttl()).await
     }
 }
 
-fn parse<A: DeserializeOwned>(bytes: &Bytes) -> Result<A, RPCError<Types>> {
+fn parse<Resp: DeserializeOwned>(bytes: &Bytes) -> Result<Resp, RPCError<TypeConfig>> {
     decode(bytes).map_err(|e: io::Error| NetworkError::new(&e).into())
 }

@@ -1,10 +1,10 @@
-//! The rows as they will be once the pending batch is written.
+//! A reader that sees the pending batch on top of the stored rows.
 use revoq_rows::{Pending, ReadError, Reader, Rows};
 
 use crate::reader::{get_row, scan_rows};
 use crate::store::GroupStore;
 
-/// Reads the pending rows over the written ones.
+/// Overlays pending writes on the stored rows.
 pub(crate) struct Overlay<'a> {
     pub(crate) pending: &'a Pending,
     pub(crate) store: &'a GroupStore,
@@ -20,7 +20,7 @@ impl Reader for Overlay<'_> {
     }
 }
 
-/// The rows as they are written.
+/// Reads the stored rows, without pending writes.
 impl Reader for GroupStore {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
         self.with_state(|db, family| get_row(db, family, key)).map_err(read_error)
@@ -31,7 +31,7 @@ impl Reader for GroupStore {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "as map_err wants it")]
+#[expect(clippy::needless_pass_by_value, reason = "used as a map_err callback")]
 fn read_error(error: std::io::Error) -> ReadError {
     ReadError(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Reading the state: rows of the moment, and views that stay as they are while the state moves on.
+//! Reading the state, either directly or through a point-in-time snapshot.
 use std::io;
 use std::sync::Arc;
 
@@ -7,19 +7,20 @@ use rocksdb::{DBAccess, DBRawIteratorWithThreadMode, ReadOptions, SnapshotWithTh
 use self_cell::self_cell;
 
 use crate::digest::Digest;
-use crate::store::{Database, Db, Family, GroupStore, ROW, Standing, change_key, row_key, standing_row};
+use crate::store::{Database, Db, Family, GroupStore, ROW, StateMeta, change_key, row_key, state_meta_key};
 use crate::types::{decode, io_error};
 
 type Row = (Vec<u8>, Vec<u8>);
 
-/// The state as it was when this was made. It pins what it sees: don't keep it for longer than a request.
+/// A point-in-time snapshot of the state. It pins that data in RocksDB, so do not hold it for longer than a
+/// request.
 pub struct StateReader {
-    view: View,
-    standing: Standing,
+    snapshot: OwnedSnapshot,
+    state_meta: StateMeta,
 }
 
 self_cell!(
-    struct View {
+    struct OwnedSnapshot {
         owner: Arc<Database>,
         #[not_covariant]
         dependent: Pinned,
@@ -33,37 +34,37 @@ struct Pinned<'a> {
 
 impl StateReader {
     pub(crate) fn new(store: &GroupStore) -> io::Result<Self> {
-        let view = store.with_state_name(|name| {
-            View::try_new(Arc::clone(&store.shared.database), |database| {
+        let snapshot = store.with_state_name(|name| {
+            OwnedSnapshot::try_new(Arc::clone(&store.shared.database), |database| {
                 let missing = || io::Error::other(format!("column family {name} is missing"));
                 let family = database.db.cf_handle(name).ok_or_else(missing)?;
                 Ok::<_, io::Error>(Pinned { snapshot: database.db.snapshot(), family })
             })
         })?;
-        let mut reader = Self { view, standing: Standing::default() };
-        if let Some(row) = reader.raw(standing_row())? {
-            reader.standing = decode(&row)?;
+        let mut reader = Self { snapshot, state_meta: StateMeta::default() };
+        if let Some(row) = reader.raw(state_meta_key())? {
+            reader.state_meta = decode(&row)?;
         }
         Ok(reader)
     }
 
-    /// The index of the last command that this state contains.
+    /// Returns the index of the last command applied to this state.
     #[must_use]
     pub fn applied(&self) -> u64 {
-        self.standing.index()
+        self.state_meta.index()
     }
 
-    /// The digest of this state: equal on each replica at the same index.
+    /// Returns the digest of this state, which is the same on every replica at the same index.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        self.standing.digest
+        self.state_meta.digest
     }
 
-    pub(crate) fn standing(&self) -> &Standing {
-        &self.standing
+    pub(crate) fn state_meta(&self) -> &StateMeta {
+        &self.state_meta
     }
 
-    /// Rows of changes after `after`, at most `limit`.
+    /// Returns up to `limit` change rows after index `after`.
     pub(crate) fn changes(&self, after: u64, limit: usize) -> io::Result<Vec<(u64, Vec<u8>)>> {
         let (from, to) = (change_key(after.saturating_add(1)), change_key(u64::MAX));
         let mut changes = Vec::new();
@@ -76,21 +77,23 @@ impl StateReader {
         Ok(changes)
     }
 
-    /// Shows each row of the machine, in the order of the keys, until `visit` says no.
+    /// Calls `visit` for each row of the machine in key order, until it returns false.
     ///
     /// # Errors
-    /// Those of `visit`, and of the disk.
+    /// Fails if `visit` fails or the store cannot be read.
     pub fn each_row(&self, mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>) -> io::Result<()> {
         self.each(&[ROW], &[ROW + 1], |key, value| visit(&key[1..], value))
     }
 
-    /// Every row of the group's state, the machine's or not, in the order of the keys, until `visit` says no.
+    /// Like [`StateReader::each_row`], but with raw keys and including change rows and metadata.
     pub(crate) fn each_raw(&self, visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>) -> io::Result<()> {
         self.each(&[], &[u8::MAX], visit)
     }
 
     fn raw(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.view.with_dependent(|_, pinned| pinned.snapshot.get_cf(&pinned.family, key)).map_err(io_error)
+        self.snapshot
+            .with_dependent(|_, pinned| pinned.snapshot.get_cf(&pinned.family, key))
+            .map_err(io_error)
     }
 
     fn each(
@@ -99,8 +102,8 @@ impl StateReader {
         to: &[u8],
         visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
     ) -> io::Result<()> {
-        self.view.with_dependent(|_, pinned| {
-            let rows = pinned.snapshot.raw_iterator_cf_opt(&pinned.family, below(to));
+        self.snapshot.with_dependent(|_, pinned| {
+            let rows = pinned.snapshot.raw_iterator_cf_opt(&pinned.family, upper_bound(to));
             walk(rows, from, visit)
         })
     }
@@ -119,12 +122,12 @@ impl Reader for StateReader {
     }
 }
 
-/// The machine's row `key` as of now.
+/// Reads the current value of the machine's row `key`.
 pub(crate) fn get_row(db: &Db, family: &Family<'_>, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
     db.get_cf(family, row_key(key)).map_err(io_error)
 }
 
-/// The machine's rows `from..to` as of now, at most `limit`.
+/// Reads up to `limit` current rows of the machine in `from..to`.
 pub(crate) fn scan_rows(
     db: &Db,
     family: &Family<'_>,
@@ -133,7 +136,7 @@ pub(crate) fn scan_rows(
     limit: usize,
 ) -> io::Result<Vec<Row>> {
     let mut rows = Vec::new();
-    let iterator = db.raw_iterator_cf_opt(family, below(&row_key(to)));
+    let iterator = db.raw_iterator_cf_opt(family, upper_bound(&row_key(to)));
     walk(iterator, &row_key(from), |key, value| Ok(take_row(&mut rows, key, value, limit)))?;
     Ok(rows)
 }
@@ -145,7 +148,7 @@ fn take_row(rows: &mut Vec<Row>, key: &[u8], value: &[u8], limit: usize) -> bool
     rows.len() < limit
 }
 
-/// Calls `visit` for each row from `from` on while it says to go on.
+/// Calls `visit` for each row starting at `from`, until it returns false.
 pub(crate) fn walk<D: DBAccess>(
     mut rows: DBRawIteratorWithThreadMode<'_, D>,
     from: &[u8],
@@ -161,7 +164,7 @@ pub(crate) fn walk<D: DBAccess>(
     rows.status().map_err(io_error)
 }
 
-pub(crate) fn below(to: &[u8]) -> ReadOptions {
+pub(crate) fn upper_bound(to: &[u8]) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_upper_bound(to);
     options

@@ -1,4 +1,4 @@
-//! A group whose first state is not empty, as after a snapshot: its log begins behind the rows that it is given.
+//! Creating a group with a non-empty initial state. As after a snapshot, its log starts after that state.
 use std::io;
 use std::sync::Arc;
 
@@ -11,31 +11,33 @@ use crate::config::BATCH_BYTES_MAX;
 use crate::digest;
 use crate::log::LogStore;
 use crate::reader::StateReader;
-use crate::store::{GroupStore, Standing, Store, put_membership, put_standing, row_key, without_wal};
-use crate::types::{LogId, Membership, Vote, alone, io_error};
+use crate::store::{GroupStore, StateMeta, Store, put_membership, put_state_meta, row_key, without_wal};
+use crate::types::{LogId, Membership, Vote, io_error, single_member};
 
-/// The term before the first in which the group has a leader.
+/// The term of the initial state. The first leader is elected in a later term.
 const TERM: u64 = 1;
 
-/// How a group begins.
+/// The initial parameters of a seeded group.
 #[derive(Debug)]
 pub struct Beginning {
-    /// The index of its state. The first entry of its log comes after it.
+    /// The index of the initial state. The first log entry follows it.
     pub index: u64,
-    /// Its only replica.
+    /// The node id of the only replica.
     pub node: u64,
-    /// Where that is reached.
+    /// The address of that replica.
     pub address: String,
-    /// What is different in the rows.
+    /// Changes to apply to the seeded rows.
     pub writes: Vec<Write>,
 }
 
 impl Store {
-    /// Makes a group of one replica in a store without one. Its state has these rows of its machine; `begin` sees them all, and says how
-    /// they begin. [`Group::start`](crate::Group::start) finds it then as one that was there.
+    /// Creates a single-replica group whose state holds `rows`. The group must not exist in this store yet.
+    ///
+    /// `begin` can read all the rows, and returns the initial parameters.
+    /// [`Group::start`](crate::Group::start) then opens the group like any existing one.
     ///
     /// # Errors
-    /// Those of `rows` and `begin`, and of the disk. The store is to be deleted then.
+    /// Fails if `rows` or `begin` fails, or the store cannot be written. The store must then be deleted.
     pub async fn seed<E: From<Error>>(
         &self,
         group: u32,
@@ -56,26 +58,30 @@ impl Store {
         }
         put(&store, batch, None).map_err(Error::from)?;
         let beginning = begin(&StateReader::new(&store).map_err(Error::from)?)?;
-        Ok(settle(store, beginning).await?)
+        Ok(finish(store, beginning).await?)
     }
 }
 
-/// Writes the last rows with what the group knows of its state, and a log that ends there.
-async fn settle(store: Arc<GroupStore>, beginning: Beginning) -> Result<(), Error> {
+/// Writes the final changes and the state's metadata, and an empty log that ends at the same index.
+async fn finish(store: Arc<GroupStore>, beginning: Beginning) -> Result<(), Error> {
     let Beginning { index, node, address, writes } = beginning;
     let log_id = LogId::new_term_index(TERM, index);
-    let membership = Membership::new(Some(log_id), alone(node, &address));
-    // Other replicas get it with the state.
+    let membership = Membership::new(Some(log_id), single_member(node, &address));
+    // Other replicas receive this digest in the snapshot.
     let digest = digest::advance(&digest::Digest::default(), index, &writes, None);
-    let standing = Standing { applied: Some(log_id), digest, changes_floor: index };
-    put(&store, writes, Some((&standing, &membership)))?;
+    let state_meta = StateMeta { applied: Some(log_id), digest, changes_floor: index };
+    put(&store, writes, Some((&state_meta, &membership)))?;
     let mut log = LogStore::open(store)?;
     log.save_vote(&Vote::new(TERM, node)).await?;
     log.purge(log_id).await?;
     Ok(())
 }
 
-fn put(store: &GroupStore, writes: Vec<Write>, about: Option<(&Standing, &Membership)>) -> io::Result<()> {
+fn put(
+    store: &GroupStore,
+    writes: Vec<Write>,
+    metadata: Option<(&StateMeta, &Membership)>,
+) -> io::Result<()> {
     store.with_state(|db, family| {
         let mut batch = WriteBatch::default();
         for write in writes {
@@ -84,8 +90,8 @@ fn put(store: &GroupStore, writes: Vec<Write>, about: Option<(&Standing, &Member
                 Write::Delete(key) | Write::DeleteOnce(key) => batch.delete_cf(family, row_key(&key)),
             }
         }
-        if let Some((standing, membership)) = about {
-            put_standing(&mut batch, family, standing)?;
+        if let Some((state_meta, membership)) = metadata {
+            put_state_meta(&mut batch, family, state_meta)?;
             put_membership(&mut batch, family, membership)?;
         }
         db.write_opt(batch, &without_wal()).map_err(io_error)

@@ -1,4 +1,4 @@
-//! The `Raft` service: what other replicas may ask of the groups of this process.
+//! The `Raft` gRPC service, through which other replicas reach the groups of this process.
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
 use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::channels::ANYBODY;
+use crate::channels::ANY_NODE;
 use crate::config::MESSAGE_SIZE_MAX;
-use crate::forward::Change;
+use crate::forward::MembershipChange;
 use crate::group::Group;
 use crate::machine::Machine;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
 use crate::types::{SnapshotMeta, Vote, decode, encode};
 use crate::{Error, Features};
 
-/// A group of any machine, for [`service`].
+/// A group with its machine type erased, for [`service`].
 #[derive(Clone)]
 pub struct Hosted(Arc<dyn Endpoint>);
 
@@ -31,8 +31,8 @@ impl<M: Machine> From<Group<M>> for Hosted {
     }
 }
 
-/// The service over the groups of a process, to be added to a router. Whoever adds it must see to it that only replicas
-/// of the cluster get through.
+/// Returns the gRPC service for `groups`, to be added to a router. The caller must ensure that only replicas
+/// of the cluster can reach it.
 pub fn service(groups: impl IntoIterator<Item = Hosted>) -> RaftServer<RaftService> {
     let groups = groups.into_iter().map(|hosted| (hosted.0.group(), hosted.0)).collect();
     RaftServer::new(RaftService { groups })
@@ -40,7 +40,7 @@ pub fn service(groups: impl IntoIterator<Item = Hosted>) -> RaftServer<RaftServi
         .max_encoding_message_size(MESSAGE_SIZE_MAX)
 }
 
-/// Hands calls to the group that they name.
+/// Dispatches each request to the group that it names.
 pub struct RaftService {
     groups: HashMap<u32, Arc<dyn Endpoint>>,
 }
@@ -57,8 +57,8 @@ impl Raft for RaftService {
     async fn call(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
         let call = request.into_inner();
         let group = self.group(call.group)?;
-        if call.node != ANYBODY {
-            group.is_meant(call.node)?;
+        if call.node != ANY_NODE {
+            group.check_target(call.node)?;
         }
         let kind = group.features().admit(&call)?;
         let payload = group.call(kind, call.payload).await?;
@@ -77,14 +77,16 @@ impl Raft for RaftService {
     }
 }
 
-/// A group, whatever its machine.
+/// The object-safe interface of a group.
 #[tonic::async_trait]
 trait Endpoint: Send + Sync {
     fn group(&self) -> u32;
     fn features(&self) -> &Features;
-    /// A replica that joined anew has the address of the one that it was, and none of its log: an answer in the
-    /// other's name would tell the leader that a log went back.
-    fn is_meant(&self, node: u64) -> Result<(), Status>;
+    /// Checks that the request is addressed to this replica.
+    ///
+    /// A replacement replica can have its predecessor's address but none of its log. If it responded in the
+    /// predecessor's name, the leader would see a log that went backwards.
+    fn check_target(&self, node: u64) -> Result<(), Status>;
     async fn call(&self, kind: Kind, payload: Bytes) -> Result<Bytes, Status>;
     async fn snapshot(&self, header: &[u8], chunks: Streaming<RaftSnapshotChunk>) -> Result<Bytes, Status>;
 }
@@ -99,7 +101,7 @@ impl<M: Machine> Endpoint for Group<M> {
         &self.config().features
     }
 
-    fn is_meant(&self, node: u64) -> Result<(), Status> {
+    fn check_target(&self, node: u64) -> Result<(), Status> {
         let own = self.config().node;
         let other = || Status::failed_precondition(format!("this is replica {own}, not {node}"));
         (node == own).then_some(()).ok_or_else(other)
@@ -109,26 +111,26 @@ impl<M: Machine> Endpoint for Group<M> {
         let raft = self.raft();
         let reply = match kind {
             Kind::Append => {
-                let answer = raft.append_entries(question(&payload)?).await.map_err(stopped)?;
-                if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                    *self.inner.heard.lock() = Instant::now();
+                let response = raft.append_entries(decode_request(&payload)?).await.map_err(stopped)?;
+                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                    *self.inner.last_append.lock() = Instant::now();
                 }
-                encode(&answer)
+                encode(&response)
             }
-            Kind::Vote => encode(&raft.vote(question(&payload)?).await.map_err(stopped)?),
-            Kind::PreVote => encode(&raft.pre_vote(question(&payload)?).await.map_err(stopped)?),
+            Kind::Vote => encode(&raft.vote(decode_request(&payload)?).await.map_err(stopped)?),
+            Kind::PreVote => encode(&raft.pre_vote(decode_request(&payload)?).await.map_err(stopped)?),
             Kind::TransferLeader => {
-                encode(&raft.handle_transfer_leader(question(&payload)?).await.map_err(stopped)?)
+                encode(&raft.handle_transfer_leader(decode_request(&payload)?).await.map_err(stopped)?)
             }
-            Kind::Propose => encode(&self.propose_here(payload).await.map_err(Error::for_peer)),
+            Kind::Propose => encode(&self.propose_local(payload).await.map_err(Error::for_peer)),
             Kind::ReadIndex => encode(&self.read_index().await.map_err(Error::for_peer)),
             Kind::Membership => {
-                let change = question::<Change>(&payload)?;
-                encode(&self.change_here(change).await.map_err(Error::for_peer))
+                let change = decode_request::<MembershipChange>(&payload)?;
+                encode(&self.change_local(change).await.map_err(Error::for_peer))
             }
             Kind::Digest => {
                 self.running().map_err(stopped)?;
-                encode(&self.machinery().digest_until(question(&payload)?))
+                encode(&self.shared_state().digest_until(decode_request(&payload)?))
             }
             Kind::Unspecified | Kind::Guarded => {
                 return Err(Status::unimplemented("a kind of call that this version does not know"));
@@ -138,10 +140,10 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 
     async fn snapshot(&self, header: &[u8], chunks: Streaming<RaftSnapshotChunk>) -> Result<Bytes, Status> {
-        let (node, vote, meta): (u64, Vote, SnapshotMeta) = question(header)?;
-        self.is_meant(node)?;
+        let (node, vote, meta): (u64, Vote, SnapshotMeta) = decode_request(header)?;
+        self.check_target(node)?;
         let chunks = chunks.map(|chunk| chunk.map_err(io::Error::other));
-        let shared = &self.machinery().store.shared;
+        let shared = &self.shared_state().store.shared;
         let files = receive(shared, chunks).await;
         if let Some(error) = files.as_ref().err().filter(|error| is_local(error)) {
             shared.database.report(format!("a snapshot cannot be kept: {error}"));
@@ -153,12 +155,12 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 }
 
-/// Whether receiving failed for this replica's disk, and not for what came.
+/// Returns whether receiving a snapshot failed because of the local disk rather than the stream.
 fn is_local(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::Other | io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-fn question<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T, Status> {
+fn decode_request<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T, Status> {
     decode(payload).map_err(|e| Status::invalid_argument(e.to_string()))
 }
 
@@ -166,7 +168,7 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("the replica has stopped: {error}"))
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "as map_err wants it")]
+#[expect(clippy::needless_pass_by_value, reason = "used as a map_err callback")]
 fn internal(error: io::Error) -> Status {
     Status::internal(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! The state of a group in RocksDB, as openraft wants it: one batch a call of `apply`.
+//! openraft's state machine interface, implemented on RocksDB. Entries are applied in batches.
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,113 +13,114 @@ use rocksdb::WriteBatch;
 use tokio::sync::watch;
 
 use crate::config::BATCH_BYTES_MAX;
-use crate::digest::{self, Digest, Recent};
+use crate::digest::{self, Digest, RecentDigests};
 use crate::machine::Machine;
 use crate::overlay::Overlay;
 use crate::reader::StateReader;
 use crate::snapshot::{Builder, Snapshot, SnapshotData};
 use crate::store::{
-    GroupStore, Standing, change_key, membership, put_membership, put_standing, row_key, standing,
+    GroupStore, StateMeta, change_key, membership, put_membership, put_state_meta, row_key, state_meta,
     without_wal,
 };
-use crate::types::{Blob, Entry, LogId, Membership, SnapshotMeta, Types, io_error};
+use crate::types::{Blob, Entry, LogId, Membership, SnapshotMeta, TypeConfig, io_error};
 
-/// Rows fewer than this are deleted one by one, which is kinder to readers than a range.
-const PRUNE_SINGLY_MAX: u64 = 4096;
+/// Up to this many change rows are deleted individually, because range deletions slow down readers.
+const POINT_DELETES_MAX: u64 = 4096;
 
-/// What the state machine shares with its group.
-pub(crate) struct Machinery {
+/// The data that the state machine shares with its group.
+pub(crate) struct SharedState {
     pub(crate) store: Arc<GroupStore>,
     changes_kept: u64,
     applied: watch::Sender<u64>,
-    standing: Mutex<Standing>,
-    recent: Mutex<Recent>,
-    /// Off while the start applies again what was applied before: that is told by `restored`, not by `publish`.
+    state_meta: Mutex<StateMeta>,
+    recent: Mutex<RecentDigests>,
+    /// False while startup replays entries that were applied before. Their effects are reported through
+    /// `restored`, not `publish`.
     live: AtomicBool,
 }
 
-impl Machinery {
+impl SharedState {
     pub(crate) fn open(store: Arc<GroupStore>, changes_kept: u64) -> io::Result<Arc<Self>> {
-        let at = store.with_state(standing)?;
+        let at = store.with_state(state_meta)?;
         let (applied, _) = watch::channel(at.index());
         let live = AtomicBool::new(false);
-        let mut recent = Recent::default();
-        // Nothing applied is not the same as the first entry applied, whose index is 0.
+        let mut recent = RecentDigests::default();
+        // Index 0 is a valid entry, so it does not mean that nothing has been applied.
         if at.applied.is_some() {
             recent.restart(at.index(), at.digest);
         }
-        let (standing, recent) = (Mutex::new(at), Mutex::new(recent));
-        Ok(Arc::new(Self { store, changes_kept, applied, standing, recent, live }))
+        let (state_meta, recent) = (Mutex::new(at), Mutex::new(recent));
+        Ok(Arc::new(Self { store, changes_kept, applied, state_meta, recent, live }))
     }
 
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    pub(crate) fn standing(&self) -> Standing {
-        self.standing.lock().clone()
+    pub(crate) fn state_meta(&self) -> StateMeta {
+        self.state_meta.lock().clone()
     }
 
-    /// The digest at `index`, or else at the last one before it.
+    /// Returns the latest digest at or before `index`.
     pub(crate) fn digest_until(&self, index: u64) -> Option<(u64, Digest)> {
         self.recent.lock().until(index)
     }
 
-    /// The digest at `index`, if it is one of the last.
+    /// Returns the digest at `index`, if it is recent enough.
     pub(crate) fn digest_at(&self, index: u64) -> Option<Digest> {
         self.recent.lock().at(index)
     }
 
-    /// From now on batches are published.
+    /// Starts publishing the events of applied batches.
     pub(crate) fn go_live(&self) {
         self.live.store(true, Ordering::Release);
     }
 
-    /// Entry by entry, through those with these digests.
-    fn advanced(&self, standing: Standing, digests: Vec<(u64, Digest)>) {
+    /// Records that entries with these digests were applied.
+    fn advanced(&self, state_meta: StateMeta, digests: Vec<(u64, Digest)>) {
         self.recent.lock().extend(digests);
-        self.moved(standing);
+        self.set_applied(state_meta);
     }
 
-    /// To another state.
-    fn replaced(&self, standing: Standing) {
-        self.recent.lock().restart(standing.index(), standing.digest);
-        self.moved(standing);
+    /// Records that a snapshot replaced the state.
+    fn replaced(&self, state_meta: StateMeta) {
+        self.recent.lock().restart(state_meta.index(), state_meta.digest);
+        self.set_applied(state_meta);
     }
 
-    fn moved(&self, standing: Standing) {
-        let index = standing.index();
-        *self.standing.lock() = standing;
+    fn set_applied(&self, state_meta: StateMeta) {
+        let index = state_meta.index();
+        *self.state_meta.lock() = state_meta;
         self.applied.send_replace(index);
     }
 }
 
 /// Applies entries with a [`Machine`].
 pub(crate) struct StateMachine<M: Machine> {
-    machinery: Arc<Machinery>,
+    shared_state: Arc<SharedState>,
     machine: Arc<M>,
-    standing: Standing,
+    state_meta: StateMeta,
     membership: Membership,
 }
 
-/// The effects of the entries since the last write.
-struct Work<E> {
+/// The accumulated effects of the entries applied since the last write.
+struct ApplyBatch<E> {
     pending: Pending,
     changes: Vec<(u64, Vec<u8>)>,
     events: Vec<(u64, E)>,
-    answers: Vec<(ApplyResponder<Types>, Bytes)>,
+    responses: Vec<(ApplyResponder<TypeConfig>, Bytes)>,
     digests: Vec<(u64, Digest)>,
     membership_changed: bool,
     bytes: usize,
 }
 
-impl<E> Default for Work<E> {
+impl<E> Default for ApplyBatch<E> {
     fn default() -> Self {
         Self {
             pending: Pending::default(),
             changes: Vec::new(),
             events: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             digests: Vec::new(),
             membership_changed: false,
             bytes: 0,
@@ -128,43 +129,48 @@ impl<E> Default for Work<E> {
 }
 
 impl<M: Machine> StateMachine<M> {
-    pub(crate) fn open(machinery: Arc<Machinery>, machine: Arc<M>) -> io::Result<Self> {
-        let standing = machinery.store.with_state(standing)?;
-        let membership = machinery.store.with_state(membership)?;
-        Ok(Self { machinery, machine, standing, membership })
+    pub(crate) fn open(shared_state: Arc<SharedState>, machine: Arc<M>) -> io::Result<Self> {
+        let state_meta = shared_state.store.with_state(state_meta)?;
+        let membership = shared_state.store.with_state(membership)?;
+        Ok(Self { shared_state, machine, state_meta, membership })
     }
 
     fn meta(&self) -> SnapshotMeta {
-        SnapshotMeta { last_log_id: self.standing.applied, last_membership: self.membership.clone() }
+        SnapshotMeta { last_log_id: self.state_meta.applied, last_membership: self.membership.clone() }
     }
 
-    /// Works out one entry on top of the pending ones.
-    fn take(&mut self, entry: Entry, work: &mut Work<M::Event>) -> io::Result<Bytes> {
+    /// Applies one entry on top of the pending ones.
+    fn apply_entry(&mut self, entry: Entry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
         let index = entry.log_id.index;
         let response = match entry.payload {
-            EntryPayload::Normal(command) => self.command(index, &command, work)?,
+            EntryPayload::Normal(command) => self.apply_command(index, &command, work)?,
             EntryPayload::Membership(members) => {
                 self.membership = Membership::new(Some(entry.log_id), members);
                 work.membership_changed = true;
-                self.standing.digest = digest::advance(&self.standing.digest, index, &[], None);
+                self.state_meta.digest = digest::advance(&self.state_meta.digest, index, &[], None);
                 Bytes::new()
             }
             EntryPayload::Blank => {
-                self.standing.digest = digest::advance(&self.standing.digest, index, &[], None);
+                self.state_meta.digest = digest::advance(&self.state_meta.digest, index, &[], None);
                 Bytes::new()
             }
         };
-        self.standing.applied = Some(entry.log_id);
-        work.digests.push((index, self.standing.digest));
+        self.state_meta.applied = Some(entry.log_id);
+        work.digests.push((index, self.state_meta.digest));
         Ok(response)
     }
 
-    fn command(&mut self, index: u64, command: &Blob, work: &mut Work<M::Event>) -> io::Result<Bytes> {
-        let reader = Overlay { pending: &work.pending, store: &self.machinery.store };
+    fn apply_command(
+        &mut self,
+        index: u64,
+        command: &Blob,
+        work: &mut ApplyBatch<M::Event>,
+    ) -> io::Result<Bytes> {
+        let reader = Overlay { pending: &work.pending, store: &self.shared_state.store };
         let applied =
             self.machine.apply(&reader, index, &command.0).map_err(|e| io::Error::other(e.to_string()))?;
-        self.standing.digest =
-            digest::advance(&self.standing.digest, index, &applied.writes, applied.change.as_deref());
+        self.state_meta.digest =
+            digest::advance(&self.state_meta.digest, index, &applied.writes, applied.change.as_deref());
         work.bytes +=
             command.0.len() + applied.change.as_ref().map_or(0, Vec::len) + 64 * applied.writes.len();
         work.pending.extend(applied.writes);
@@ -173,18 +179,18 @@ impl<M: Machine> StateMachine<M> {
         Ok(applied.response.into())
     }
 
-    /// Writes the pending entries in one batch, then tells everyone.
-    fn commit(&mut self, work: &mut Work<M::Event>) -> io::Result<()> {
+    /// Writes the pending entries in one batch, then publishes their events and sends their responses.
+    fn commit(&mut self, work: &mut ApplyBatch<M::Event>) -> io::Result<()> {
         let work = std::mem::take(work);
-        let floor = self.standing.index().saturating_sub(self.machinery.changes_kept);
-        let pruned = self.standing.changes_floor..floor.max(self.standing.changes_floor);
-        self.standing.changes_floor = pruned.end;
+        let floor = self.state_meta.index().saturating_sub(self.shared_state.changes_kept);
+        let pruned = self.state_meta.changes_floor..floor.max(self.state_meta.changes_floor);
+        self.state_meta.changes_floor = pruned.end;
         self.write(work.pending, &work.changes, pruned, work.membership_changed)?;
-        self.machinery.advanced(self.standing.clone(), work.digests);
-        if self.machinery.live.load(Ordering::Acquire) {
-            self.machine.publish(self.standing.index(), work.events);
+        self.shared_state.advanced(self.state_meta.clone(), work.digests);
+        if self.shared_state.live.load(Ordering::Acquire) {
+            self.machine.publish(self.state_meta.index(), work.events);
         }
-        for (responder, response) in work.answers {
+        for (responder, response) in work.responses {
             responder.send(Blob(response));
         }
         Ok(())
@@ -197,7 +203,7 @@ impl<M: Machine> StateMachine<M> {
         pruned: std::ops::Range<u64>,
         membership_changed: bool,
     ) -> io::Result<()> {
-        self.machinery.store.with_state(|db, family| {
+        self.shared_state.store.with_state(|db, family| {
             let mut batch = WriteBatch::default();
             for write in pending.into_writes() {
                 match write {
@@ -209,7 +215,7 @@ impl<M: Machine> StateMachine<M> {
             for (index, change) in changes {
                 batch.put_cf(family, change_key(*index), change);
             }
-            if pruned.end - pruned.start > PRUNE_SINGLY_MAX {
+            if pruned.end - pruned.start > POINT_DELETES_MAX {
                 batch.delete_range_cf(family, change_key(pruned.start), change_key(pruned.end + 1));
             } else {
                 (pruned.start..pruned.end).for_each(|index| batch.delete_cf(family, change_key(index + 1)));
@@ -217,63 +223,64 @@ impl<M: Machine> StateMachine<M> {
             if membership_changed {
                 put_membership(&mut batch, family, &self.membership)?;
             }
-            put_standing(&mut batch, family, &self.standing)?;
+            put_state_meta(&mut batch, family, &self.state_meta)?;
             db.write_opt(batch, &without_wal()).map_err(io_error)
         })
     }
 }
 
-impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
+impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
-        Ok((self.standing.applied, self.membership.clone()))
+        Ok((self.state_meta.applied, self.membership.clone()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
     where
-        Strm: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+        Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut work = Work::default();
-        let mut any = false;
+        let mut work = ApplyBatch::default();
+        let mut has_pending = false;
         while let Some((entry, responder)) = entries.try_next().await? {
-            let response = self.take(entry, &mut work)?;
-            work.answers.extend(responder.map(|responder| (responder, response)));
-            any = true;
+            let response = self.apply_entry(entry, &mut work)?;
+            work.responses.extend(responder.map(|responder| (responder, response)));
+            has_pending = true;
             if work.bytes > BATCH_BYTES_MAX {
                 self.commit(&mut work)?;
-                any = false;
+                has_pending = false;
             }
         }
-        if any { self.commit(&mut work) } else { Ok(()) }
+        if has_pending { self.commit(&mut work) } else { Ok(()) }
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder { store: Arc::clone(&self.machinery.store), meta: self.meta() }
+        Builder { store: Arc::clone(&self.shared_state.store), meta: self.meta() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
-        let (store, expected) = (Arc::clone(&self.machinery.store), meta.clone());
+        let (store, expected) = (Arc::clone(&self.shared_state.store), meta.clone());
         let installed = tokio::task::spawn_blocking(move || {
             let files = snapshot.into_files(&store.shared)?;
             store.replace_state(&expected, files.paths())
         });
-        self.standing = installed.await.map_err(io::Error::other)??;
+        self.state_meta = installed.await.map_err(io::Error::other)??;
         self.membership = meta.last_membership.clone();
-        tracing::info!(revision = self.standing.index(), "the state is that of a snapshot now");
-        self.machinery.replaced(self.standing.clone());
-        let state = StateReader::new(&self.machinery.store)?;
+        tracing::info!(revision = self.state_meta.index(), "the state is that of a snapshot now");
+        self.shared_state.replaced(self.state_meta.clone());
+        let state = StateReader::new(&self.shared_state.store)?;
         self.machine.restored(state.applied(), &state).map_err(|e| io::Error::other(e.to_string()))?;
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        if self.standing.applied.is_none() {
+        if self.state_meta.applied.is_none() {
             return Ok(None);
         }
-        // The state as it is now serves better than the one of the last compaction, and costs nothing to hold.
-        let reader = StateReader::new(&self.machinery.store)?;
-        Ok(Some(Snapshot { meta: self.meta(), snapshot: SnapshotData::View(reader) }))
+        // The current state is more useful than that of the last compaction, and a RocksDB snapshot of it is
+        // cheap.
+        let reader = StateReader::new(&self.shared_state.store)?;
+        Ok(Some(Snapshot { meta: self.meta(), snapshot: SnapshotData::Local(reader) }))
     }
 }

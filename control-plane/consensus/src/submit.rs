@@ -1,4 +1,4 @@
-//! Proposing at the leader, in order.
+//! Pipelined, ordered proposals on the leader.
 use bytes::Bytes;
 use openraft::errors::RaftError;
 use openraft::impls::ProgressResponder;
@@ -6,29 +6,31 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::Error;
 use crate::config::PROPOSE_TIMEOUT;
-use crate::forward::{check_size, late, proposed, write_error};
+use crate::forward::{check_size, proposal_timed_out, proposed, write_error};
 use crate::group::{Group, Proposed};
 use crate::machine::Machine;
 use crate::types::Blob;
 
 impl<M: Machine> Group<M> {
-    /// Hands a command to the log of this replica, which must lead, and returns before it is committed. The future tells what
-    /// became of it; the command goes its way whether or not anybody waits.
+    /// Submits a command to the log of this replica, which must be the leader, without waiting for the
+    /// commit.
     ///
-    /// Commands that are submitted one after the other stand in the log in that order. When the leader changes, one of them can
-    /// be missing while a later one is there.
+    /// The returned future resolves to the outcome. The command proceeds whether or not the future is polled.
+    ///
+    /// Commands that are submitted in sequence appear in the log in that order. After a leader change, an
+    /// earlier one may be missing although a later one is present.
     ///
     /// # Errors
-    /// At once, and then nothing happened: [`Error::NotLeader`], [`Error::Refused`] for its size, or why this replica has
-    /// stopped. From the future: as from [`Group::propose`], and [`Error::NotLeader`] if it led no more when the log was to take
-    /// the command.
+    /// An immediate error means that the command had no effect: [`Error::NotLeader`], [`Error::Refused`] if
+    /// it is too large, or the reason why this replica stopped. The future fails like [`Group::propose`], or
+    /// with [`Error::NotLeader`] if the replica lost its leadership before the command was appended.
     pub async fn submit(
         &self,
         command: Bytes,
     ) -> Result<impl Future<Output = Result<Proposed, Error>> + Send + use<M>, Error> {
         check_size(&command)?;
         self.running()?;
-        self.leads()?;
+        self.check_leader()?;
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let (responder, outcome) = ProgressResponder::complete_only();
         let handed = self.raft().client_write_ff(Blob(command), Some(responder)).await;
@@ -38,16 +40,13 @@ impl<M: Machine> Group<M> {
                 Ok(Ok(Ok(written))) => Ok(proposed(&written)),
                 Ok(Ok(Err(error))) => Err(write_error(RaftError::APIError(error))),
                 Ok(Err(_)) => Err(Error::Unknown("the leader stopped before it answered".to_owned())),
-                Err(_) => Err(late()),
+                Err(_) => Err(proposal_timed_out()),
             }
         })
     }
 
-    /// Whether this replica leads, as far as it knows.
-    ///
-    /// # Errors
-    /// [`Error::NotLeader`] if not.
-    pub(crate) fn leads(&self) -> Result<(), Error> {
+    /// Fails with [`Error::NotLeader`] unless this replica believes that it is the leader.
+    pub(crate) fn check_leader(&self) -> Result<(), Error> {
         let leadership = self.leadership();
         let known = leadership.borrow();
         if known.is_leader { Ok(()) } else { Err(Error::NotLeader { leader: known.leader }) }

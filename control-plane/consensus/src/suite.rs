@@ -1,4 +1,4 @@
-//! openraft's own test suite, run against the stores.
+//! Runs openraft's storage test suite against the log store and the state machine.
 use bytes::Bytes;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -8,14 +8,14 @@ use tempfile::TempDir;
 
 use crate::log::LogStore;
 use crate::machine::{Applied, Machine};
-use crate::state::{Machinery, StateMachine};
+use crate::state::{SharedState, StateMachine};
 use crate::store::Store;
-use crate::types::Types;
+use crate::types::TypeConfig;
 
-/// The suite's entries carry no commands.
-struct Idle;
+/// A machine that does nothing, since the suite's entries carry no commands.
+struct NoopMachine;
 
-impl Machine for Idle {
+impl Machine for NoopMachine {
     type Event = ();
 
     fn apply(&self, _: &dyn Reader, _: u64, _: &Bytes) -> Result<Applied<()>, ReadError> {
@@ -29,27 +29,29 @@ impl Machine for Idle {
     }
 }
 
-/// A temporary folder, in memory where that can be: the tests open stores by the hundred.
-pub(crate) fn folder() -> TempDir {
+/// Creates a temporary directory, in memory if possible, because the tests open hundreds of stores.
+pub(crate) fn temp_dir() -> TempDir {
     let in_memory = tempfile::tempdir_in("/dev/shm");
     in_memory.or_else(|_| tempfile::tempdir()).expect("a temporary folder")
 }
 
 struct Builder;
 
-impl StoreBuilder<Types, LogStore, StateMachine<Idle>, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, LogStore, StateMachine<Idle>), StorageError<Types>> {
-        let folder = folder();
-        let store = Store::open(folder.path()).expect("a fresh store opens");
+impl StoreBuilder<TypeConfig, LogStore, StateMachine<NoopMachine>, TempDir> for Builder {
+    async fn build(
+        &self,
+    ) -> Result<(TempDir, LogStore, StateMachine<NoopMachine>), StorageError<TypeConfig>> {
+        let dir = temp_dir();
+        let store = Store::open(dir.path()).expect("a fresh store opens");
         let rows = Arc::new(store.group(1).expect("a fresh group opens"));
-        let machinery = Machinery::open(Arc::clone(&rows), 100).expect("an empty state is read");
+        let shared_state = SharedState::open(Arc::clone(&rows), 100).expect("an empty state is read");
         let log = LogStore::open(rows).expect("an empty log is read");
-        let states = StateMachine::open(machinery, Arc::new(Idle)).expect("an empty state is read");
-        Ok((folder, log, states))
+        let states = StateMachine::open(shared_state, Arc::new(NoopMachine)).expect("an empty state is read");
+        Ok((dir, log, states))
     }
 }
 
 #[tokio::test]
-async fn the_stores_pass_the_suite_of_openraft() {
+async fn the_stores_pass_the_openraft_suite() {
     Suite::test_all(Builder).await.expect("the suite passes");
 }

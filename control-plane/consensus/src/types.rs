@@ -1,4 +1,4 @@
-//! The types that openraft is instantiated with, and how they are written down.
+//! The type configuration for openraft, and its serialization.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 openraft::declare_raft_types!(
-    /// One leader a term at most, so that the index of an entry is its name.
-    pub(crate) Types:
+    /// Uses standard Raft leader ids, with at most one leader per term, so that an index identifies an entry.
+    pub(crate) TypeConfig:
         D = Blob,
         R = Blob,
         NodeId = u64,
@@ -20,19 +20,19 @@ openraft::declare_raft_types!(
         LeaderId = leader_id_std::LeaderId<u64, u64>,
 );
 
-pub(crate) type Entry = EntryOf<Types>;
-pub(crate) type LogId = LogIdOf<Types>;
-pub(crate) type Vote = VoteOf<Types>;
-pub(crate) type Membership = StoredMembershipOf<Types>;
-pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
+pub(crate) type Entry = EntryOf<TypeConfig>;
+pub(crate) type LogId = LogIdOf<TypeConfig>;
+pub(crate) type Vote = VoteOf<TypeConfig>;
+pub(crate) type Membership = StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = SnapshotMetaOf<TypeConfig>;
 
-/// The members of a group of one replica, reached at `address`.
-pub(crate) fn alone(node: u64, address: &str) -> openraft::Membership<u64, BasicNode> {
+/// Returns the membership of a group with one replica at `address`.
+pub(crate) fn single_member(node: u64, address: &str) -> openraft::Membership<u64, BasicNode> {
     let nodes = BTreeMap::from([(node, BasicNode::new(address))]);
     openraft::Membership::new(vec![BTreeSet::from([node])], nodes).expect("its voter is one of its nodes")
 }
 
-/// A command or its response: opaque to consensus.
+/// A command or response, opaque to this crate.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Blob(pub(crate) Bytes);
 
@@ -78,7 +78,7 @@ impl serde::de::Visitor<'_> for BlobVisitor {
     }
 }
 
-/// `MessagePack` by position: the form on disk and on the wire.
+/// Encodes a value as `MessagePack` with positional fields, the format used on disk and on the wire.
 pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
     rmp_serde::to_vec(value).map_err(io::Error::other)
 }
@@ -87,7 +87,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     rmp_serde::from_slice(bytes).map_err(io::Error::other)
 }
 
-/// For RocksDB's errors, which carry a text only.
+/// Converts a RocksDB error, which carries only a message.
 pub(crate) fn io_error(error: rocksdb::Error) -> io::Error {
     io::Error::other(error.into_string())
 }

@@ -1,4 +1,5 @@
-//! Snapshots: a view of the state that becomes SST files only when a replica needs it.
+//! Raft snapshots. A snapshot is a reference to the state, and is exported to SST files only when a replica
+//! needs it.
 mod receive;
 mod send;
 
@@ -10,61 +11,62 @@ use openraft::RaftSnapshotBuilder;
 use openraft::alias::SnapshotOf;
 
 use crate::reader::StateReader;
-use crate::store::{GroupStore, Scratch, Shared};
-use crate::types::{SnapshotMeta, Types};
+use crate::store::{GroupStore, ScratchDir, Shared};
+use crate::types::{SnapshotMeta, TypeConfig};
 
 pub(crate) use receive::receive;
 pub(crate) use send::stream;
 
-pub(crate) type Snapshot = SnapshotOf<Types, SnapshotData>;
+pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
-/// The rows of a snapshot.
+/// The contents of a snapshot.
 pub(crate) enum SnapshotData {
-    /// Of this replica, not written out.
-    View(StateReader),
-    /// Of another replica, received.
-    Files(Files),
-    /// On disk in the state itself: this replica compacted its log.
+    /// A point-in-time reader of the local state, not yet exported.
+    Local(StateReader),
+    /// Files received from another replica.
+    Files(SnapshotFiles),
+    /// The local state itself, flushed when the log was compacted.
     Compacted(Arc<GroupStore>),
 }
 
-/// SST files with distinct, ascending keys.
-pub(crate) struct Files {
-    _folder: Scratch,
+/// SST files whose key ranges are disjoint and ascending.
+pub(crate) struct SnapshotFiles {
+    _dir: ScratchDir,
     paths: Vec<PathBuf>,
 }
 
-impl Files {
+impl SnapshotFiles {
     pub(crate) fn paths(&self) -> &[PathBuf] {
         &self.paths
     }
 }
 
 impl SnapshotData {
-    /// As files, which only a received snapshot is already.
-    pub(crate) fn into_files(self, shared: &Shared) -> io::Result<Files> {
+    /// Returns the snapshot as SST files, exporting it unless it was received as files.
+    pub(crate) fn into_files(self, shared: &Shared) -> io::Result<SnapshotFiles> {
         let reader = match self {
             Self::Files(files) => return Ok(files),
-            Self::View(reader) => reader,
+            Self::Local(reader) => reader,
             Self::Compacted(store) => StateReader::new(&store)?,
         };
-        let folder = shared.scratch()?;
+        let dir = shared.scratch()?;
         let mut paths = Vec::new();
-        send::export(&reader, folder.path(), |path| {
+        send::export(&reader, dir.path(), |path| {
             paths.push(path);
             Ok(true)
         })?;
-        Ok(Files { _folder: folder, paths })
+        Ok(SnapshotFiles { _dir: dir, paths })
     }
 }
 
-/// Compacts: makes the state durable, so that the log up to it may go. Runs beside `apply`.
+/// Builds a snapshot by flushing the state, so that the log up to it can be purged. Runs concurrently with
+/// `apply`.
 pub(crate) struct Builder {
     pub(crate) store: Arc<GroupStore>,
     pub(crate) meta: SnapshotMeta,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {

@@ -1,4 +1,4 @@
-//! The sending side: one SST file at a time is written, streamed in chunks and removed.
+//! Sending a snapshot. SST files are written, streamed in chunks and deleted one at a time.
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -16,13 +16,14 @@ use crate::reader::StateReader;
 use crate::store::{GroupStore, state_options};
 use crate::types::io_error;
 
-/// Chunks that may wait for the network.
-const QUEUE: usize = 4;
+/// Maximum number of chunks queued for the network.
+const QUEUED_CHUNKS_MAX: usize = 4;
 
-/// Writes the rows of `reader` into SST files in `folder`, and hands each to `finished` until that says no.
+/// Writes the rows of `reader` to SST files in `dir`. Passes each complete file to `finished`, and stops if
+/// that returns false.
 pub(super) fn export(
     reader: &StateReader,
-    folder: &Path,
+    dir: &Path,
     mut finished: impl FnMut(PathBuf) -> io::Result<bool>,
 ) -> io::Result<()> {
     let options = state_options();
@@ -30,7 +31,7 @@ pub(super) fn export(
     let mut open: Option<(SstFileWriter<'_>, PathBuf, u64)> = None;
     reader.each_raw(|key, value| {
         if open.is_none() {
-            let path = folder.join(format!("{count:06}.sst"));
+            let path = dir.join(format!("{count:06}.sst"));
             let writer = SstFileWriter::create(&options);
             writer.open(&path).map_err(io_error)?;
             open = Some((writer, path, 0));
@@ -55,25 +56,25 @@ fn finish(
     finished(path)
 }
 
-/// Streams a snapshot: the header, the files, and at last a chunk without a file whose hash is over the hashes of all
-/// files, so that a stream that was cut off is never taken for a whole one.
+/// Streams a snapshot: the header, the files, and a final chunk with a hash of all file hashes. The final
+/// chunk ensures that a truncated stream is never accepted as complete.
 pub(crate) fn stream(
     store: Arc<GroupStore>,
     group: u32,
     header: Vec<u8>,
     data: SnapshotData,
 ) -> mpsc::Receiver<RaftSnapshotChunk> {
-    let (sender, receiver) = mpsc::channel(QUEUE);
+    let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = feed(&store, group, header, data, &sender) {
-            // Its own disk: the peer is not at fault, and will be sent another.
+        if let Err(error) = send_chunks(&store, group, header, data, &sender) {
+            // This is a local disk fault. The peer is not at fault and will be sent another snapshot.
             store.shared.database.report(format!("a snapshot could not be sent: {error}"));
         }
     });
     receiver
 }
 
-fn feed(
+fn send_chunks(
     store: &GroupStore,
     group: u32,
     header: Vec<u8>,
@@ -81,31 +82,31 @@ fn feed(
     sender: &mpsc::Sender<RaftSnapshotChunk>,
 ) -> io::Result<()> {
     let reader = match data {
-        SnapshotData::View(reader) => reader,
+        SnapshotData::Local(reader) => reader,
         SnapshotData::Compacted(_) | SnapshotData::Files(_) => StateReader::new(store)?,
     };
     let send = |chunk| sender.blocking_send(chunk).is_ok();
-    let mut whole = Sha256::new();
+    let mut overall = Sha256::new();
     if !send(RaftSnapshotChunk { group, header: header.into(), ..Default::default() }) {
         return Ok(());
     }
-    let folder = store.shared.scratch()?;
-    let mut gone = false;
-    export(&reader, folder.path(), |path| {
+    let dir = store.shared.scratch()?;
+    let mut closed = false;
+    export(&reader, dir.path(), |path| {
         match send_file(&path, group, &send)? {
-            Some(hash) => whole.update(hash),
-            None => gone = true,
+            Some(hash) => overall.update(hash),
+            None => closed = true,
         }
         std::fs::remove_file(&path)?;
-        Ok(!gone)
+        Ok(!closed)
     })?;
-    if !gone {
-        send(RaftSnapshotChunk { group, sha256: hash_bytes(whole), ..Default::default() });
+    if !closed {
+        send(RaftSnapshotChunk { group, sha256: hash_bytes(overall), ..Default::default() });
     }
     Ok(())
 }
 
-/// `None`: nobody listens any more.
+/// Sends one file and returns its hash, or `None` if the receiver has gone.
 fn send_file(
     path: &Path,
     group: u32,

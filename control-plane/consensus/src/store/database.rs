@@ -1,4 +1,5 @@
-//! The open database: counted writes, one fdatasync for many of them, and the first fault of the disk.
+//! The open database. It numbers durable writes, syncs many of them with one fdatasync, and records the first
+//! disk fault.
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,35 +10,36 @@ use parking_lot::Mutex;
 use rocksdb::{DEFAULT_COLUMN_FAMILY_NAME, MergeOperands, Options, WriteBatch, properties};
 use tokio::sync::watch;
 
-use super::mark::{Manifest, Mark};
-use super::{Db, Family, ROWS};
+use super::watermark::{Manifest, Watermark};
+use super::{DB_DIR, Db, Family};
 use crate::Error;
 use crate::error::is_out_of_files;
 
-/// The number of the last durable write.
+/// The key of the sequence number of the last durable write.
 const LAST: &[u8] = b"last";
-/// How many durable writes there are: each adds one. It differs from the last number where some are missing in between.
+/// The key of a counter that every durable write increments. It is below the last sequence number if earlier
+/// writes are missing.
 const COUNT: &[u8] = b"count";
 const ONE: [u8; 8] = 1_u64.to_be_bytes();
 
-/// What RocksDB says of a file that has failed before, whatever was wrong with it.
-const FOLLOWS: &str = "Seen error";
-/// The first error is told within this, by another thread.
-const FIRST_WITHIN: Duration = Duration::from_millis(200);
+/// RocksDB's message for a file that has already failed, whatever the original cause.
+const REPEATED_ERROR: &str = "Seen error";
+/// How long to wait for another thread to report the original error.
+const FIRST_ERROR_WAIT: Duration = Duration::from_millis(200);
 
-/// The open database. Fields are dropped in order: `closed` tells that the files are released.
+/// The open database. Fields are dropped in order, so dropping `_closed` signals that the files are closed.
 pub(crate) struct Database {
     pub(crate) db: Db,
-    /// The store's folder.
-    folder: PathBuf,
-    /// Held over each counted write, so that the log has them in the order of their numbers.
-    turn: Mutex<()>,
-    /// The number of the last one that was written.
+    /// The store's directory.
+    dir: PathBuf,
+    /// Held during each durable write, so that writes reach the write-ahead log in sequence order.
+    write_lock: Mutex<()>,
+    /// The sequence number of the last write.
     written: AtomicU64,
-    mark: Mark,
-    /// As it was seen the last time.
+    watermark: Watermark,
+    /// The manifest at the previous check.
     manifest: Mutex<Manifest>,
-    /// Why nothing is written any more.
+    /// The fault that stopped all writes, if any.
     fault: watch::Sender<Option<Error>>,
     _lock: File,
     _closed: watch::Sender<()>,
@@ -46,18 +48,18 @@ pub(crate) struct Database {
 impl Database {
     pub(super) fn new(
         db: Db,
-        folder: &Path,
+        dir: &Path,
         written: u64,
-        mark: Mark,
+        watermark: Watermark,
         lock: File,
         closed: watch::Sender<()>,
     ) -> Self {
         Self {
             db,
-            folder: folder.to_owned(),
-            turn: Mutex::new(()),
+            dir: dir.to_owned(),
+            write_lock: Mutex::new(()),
             written: AtomicU64::new(written),
-            mark,
+            watermark,
             manifest: Mutex::default(),
             fault: watch::channel(None).0,
             _lock: lock,
@@ -65,10 +67,10 @@ impl Database {
         }
     }
 
-    /// Writes a batch that the next flush makes durable, and that must be there ever after.
+    /// Writes a batch that becomes durable with the next flush and must never be lost after that.
     pub(crate) fn write(&self, mut batch: WriteBatch) -> io::Result<()> {
-        let family = counts(&self.db)?;
-        let _turn = self.turn.lock();
+        let family = counter_family(&self.db)?;
+        let _guard = self.write_lock.lock();
         if let Some(fault) = &*self.fault.borrow() {
             return Err(io::Error::other(fault.to_string()));
         }
@@ -80,43 +82,45 @@ impl Database {
         Ok(())
     }
 
-    /// Makes everything written so far durable. It is promised before anybody is told.
+    /// Makes all previous writes durable, and updates the watermark before any of them is acknowledged.
     pub(super) fn flush(&self) -> io::Result<()> {
         let written = self.written.load(Ordering::Acquire);
         self.db.flush_wal(true).map_err(|error| self.failed(error))?;
-        self.mark.hold_writes(written).inspect_err(|error| self.fail(self.disk(error.to_string())))
+        self.watermark.record_writes(written).inspect_err(|error| self.fail(self.disk(error.to_string())))
     }
 
-    /// What is done beside the work, about once a second: nobody waits for it.
-    pub(super) fn tend(&self) {
-        if let Err(error) = self.mark.sync().and_then(|()| self.watch_manifest()) {
+    /// Performs background maintenance. Called about once a second, off the write path.
+    pub(super) fn maintain(&self) {
+        if let Err(error) = self.watermark.sync().and_then(|()| self.watch_manifest()) {
             self.report(error.to_string());
         }
         match self.db.property_int_value(properties::BACKGROUND_ERRORS) {
             Ok(None | Some(0)) => {}
             Ok(Some(_)) => {
-                // The error itself is told to whoever writes.
-                let told = self.db.write(WriteBatch::default()).map_err(rocksdb::Error::into_string);
+                // RocksDB reports the actual error only to a writer.
+                let probe = self.db.write(WriteBatch::default()).map_err(rocksdb::Error::into_string);
                 let unknown = "RocksDB cannot write its files; its file LOG says why".to_owned();
-                self.fail(self.disk(told.err().unwrap_or(unknown)));
+                self.fail(self.disk(probe.err().unwrap_or(unknown)));
             }
             Err(error) => drop(self.failed(error)),
         }
     }
 
-    /// Promises the manifest as it was a second ago: what has been added since may not be on disk yet.
+    /// Records the manifest from the previous check in the watermark. Anything added since may not be on disk
+    /// yet.
     fn watch_manifest(&self) -> io::Result<()> {
-        let now = Manifest::in_use(&self.folder.join(ROWS))?;
+        let now = Manifest::in_use(&self.dir.join(DB_DIR))?;
         let before = std::mem::replace(&mut *self.manifest.lock(), now);
-        if before == Manifest::default() { Ok(()) } else { self.mark.hold_manifest(before) }
+        if before == Manifest::default() { Ok(()) } else { self.watermark.record_manifest(before) }
     }
 
-    /// Promises the manifest as it is: something was added to it just now, and is on disk.
-    pub(super) fn hold_manifest(&self) -> io::Result<()> {
-        self.mark.hold_manifest(Manifest::in_use(&self.folder.join(ROWS))?)
+    /// Records the current manifest in the watermark. Call it only after a manifest change that is known to
+    /// be on disk.
+    pub(super) fn record_manifest(&self) -> io::Result<()> {
+        self.watermark.record_manifest(Manifest::in_use(&self.dir.join(DB_DIR))?)
     }
 
-    /// Notes that the disk failed this store: its groups stop. The first fault is the one that counts.
+    /// Records a disk fault, which stops the store's groups. Only the first fault is kept.
     pub(crate) fn fail(&self, fault: Error) {
         self.fault.send_if_modified(|known| {
             let first = known.is_none();
@@ -127,53 +131,54 @@ impl Database {
         });
     }
 
-    /// As [`Database::fail`], for work that is done again later. If it only lacked a descriptor, the store goes on.
+    /// Like [`Database::fail`], for work that will be retried. Running out of file descriptors is only
+    /// logged.
     pub(crate) fn report(&self, text: String) {
         if is_out_of_files(&text) {
-            tracing::warn!("{}", self.fault_of(text));
+            tracing::warn!("{}", self.classify_error(text));
         } else {
-            self.fail(self.fault_of(text));
+            self.fail(self.classify_error(text));
         }
     }
 
-    /// As [`Database::fail`], with an error of RocksDB.
+    /// Like [`Database::fail`], for a RocksDB error.
     pub(crate) fn failed(&self, error: rocksdb::Error) -> io::Error {
         let text = error.into_string();
-        if text.contains(FOLLOWS) {
-            // Whoever met the first error is about to tell it.
-            let end = Instant::now() + FIRST_WITHIN;
+        if text.contains(REPEATED_ERROR) {
+            // The thread that hit the original error is about to report it.
+            let end = Instant::now() + FIRST_ERROR_WAIT;
             while self.fault.borrow().is_none() && Instant::now() < end {
-                std::thread::sleep(FIRST_WITHIN / 50);
+                std::thread::sleep(FIRST_ERROR_WAIT / 50);
             }
         }
-        self.fail(self.fault_of(text.clone()));
+        self.fail(self.classify_error(text.clone()));
         io::Error::other(text)
     }
 
-    /// The fault of this store, once there is one.
+    /// Returns a watch of the store's first fault.
     pub(crate) fn fault(&self) -> watch::Receiver<Option<Error>> {
         self.fault.subscribe()
     }
 
-    /// What an error of the store means for whoever looks after the replica: the first fault, if there was one.
-    pub(crate) fn fault_of(&self, text: String) -> Error {
+    /// Classifies a store error for the operator. If a fault has already been recorded, returns that instead.
+    pub(crate) fn classify_error(&self, text: String) -> Error {
         if let Some(fault) = &*self.fault.borrow() {
             return fault.clone();
         }
-        Error::of_store(&self.folder, text)
+        Error::classify(&self.dir, text)
     }
 
     pub(crate) fn damaged(&self, reason: String) -> Error {
-        Error::Damaged { path: self.folder.display().to_string(), reason }
+        Error::Damaged { path: self.dir.display().to_string(), reason }
     }
 
     fn disk(&self, reason: String) -> Error {
-        Error::disk(&self.folder, reason)
+        Error::disk(&self.dir, reason)
     }
 }
 
-/// The options of the family of the counts.
-pub(super) fn count(options: &mut Options) {
+/// Sets the merge operator of the column family that holds the write counters.
+pub(super) fn set_counter_merge(options: &mut Options) {
     options.set_merge_operator_associative("revoq.count", add);
 }
 
@@ -186,14 +191,14 @@ fn number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
-fn counts(db: &Db) -> io::Result<Family<'_>> {
+fn counter_family(db: &Db) -> io::Result<Family<'_>> {
     db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME)
         .ok_or_else(|| io::Error::other("the default column family is missing"))
 }
 
-/// The number of the last durable write that is there, and how many are.
-pub(super) fn surviving(db: &Db) -> Result<(u64, u64), rocksdb::Error> {
-    // In the default family.
+/// Returns the sequence number of the last durable write in the database, and the number of writes present.
+pub(super) fn write_counters(db: &Db) -> Result<(u64, u64), rocksdb::Error> {
+    // Both keys are in the default column family.
     let read = |key| Ok(db.get(key)?.as_deref().and_then(number).unwrap_or(0));
     Ok((read(LAST)?, read(COUNT)?))
 }

@@ -1,4 +1,5 @@
-//! One thread makes the write-ahead log durable for all groups: what queues up during one fdatasync shares the next.
+//! Group commit: one thread syncs the write-ahead log for all groups. Requests that arrive during one
+//! fdatasync share the next.
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -6,13 +7,13 @@ use std::thread::{Builder, JoinHandle};
 
 use super::Database;
 
-/// Told once what was written before it was handed over is on disk, or why it is not.
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+/// Called once all writes made before the request are on disk, or with the error that prevented it.
+type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Hands over to the flusher thread, which ends when this is dropped.
+/// A handle to the flusher thread, which exits when the handle is dropped.
 pub(crate) struct Flusher {
-    /// Both are there until it is dropped.
-    queue: Option<Sender<Done>>,
+    /// Both fields are `Some` until drop.
+    queue: Option<Sender<FlushCallback>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -23,7 +24,7 @@ impl Flusher {
         Ok(Self { queue: Some(queue), thread: Some(thread) })
     }
 
-    /// Calls `done` when everything written so far is durable.
+    /// Calls `done` once all previous writes are durable.
     pub(crate) fn flush(&self, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let Some(queue) = &self.queue else { return };
         if let Err(unsent) = queue.send(Box::new(done)) {
@@ -31,14 +32,14 @@ impl Flusher {
         }
     }
 
-    /// Returns when everything written so far is durable; not for a task.
+    /// Blocks until all previous writes are durable. Must not be called from an async task.
     pub(crate) fn flush_and_wait(&self) -> io::Result<()> {
         let (sender, receiver) = channel();
         self.flush(move |result| drop(sender.send(result)));
         receiver.recv().unwrap_or_else(|_| Err(io::Error::other("the flusher thread has ended")))
     }
 
-    /// Returns when everything written so far is durable.
+    /// Waits until all previous writes are durable.
     pub(crate) async fn flushed(&self) -> io::Result<()> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.flush(move |result| drop(sender.send(result)));
@@ -47,7 +48,7 @@ impl Flusher {
 }
 
 impl Drop for Flusher {
-    /// The thread lets go of the database before the store says that it is closed.
+    /// Joins the thread, so that it releases the database before the store reports that it is closed.
     fn drop(&mut self) {
         self.queue = None;
         if let Some(thread) = self.thread.take()
@@ -58,7 +59,7 @@ impl Drop for Flusher {
     }
 }
 
-fn run(database: &Database, waiting: &Receiver<Done>) {
+fn run(database: &Database, waiting: &Receiver<FlushCallback>) {
     let mut batch = Vec::new();
     while let Ok(first) = waiting.recv() {
         batch.push(first);

@@ -1,8 +1,8 @@
 //! The column families of one group: `log.<group>`, `meta.<group>` and `state.<group>.<generation>`.
 //!
-//! State rows, change rows and what is known about them share one family, so that a batch of all three is whole or
-//! absent after a crash without the write-ahead log. A snapshot is brought in as a family of the next generation; one
-//! durable row of `meta` says which generation counts.
+//! State rows, change rows and their metadata share one family, so that a batch of all three is atomic across
+//! a crash even without the write-ahead log. A snapshot is ingested as the family of the next generation, and
+//! a durable row in `meta` names the current generation.
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,38 +17,38 @@ use crate::Error;
 use crate::digest::Digest;
 use crate::types::{LogId, Membership, SnapshotMeta, decode, encode, io_error};
 
-/// First byte of the keys in the state family.
+/// Key prefixes in the state family.
 pub(crate) const ROW: u8 = b'r';
 pub(crate) const CHANGE: u8 = b'c';
-const ABOUT: u8 = b'a';
-const APPLIED: &[u8] = &[ABOUT, 0];
-const MEMBERSHIP: &[u8] = &[ABOUT, 1];
+const METADATA: u8 = b'a';
+const APPLIED: &[u8] = &[METADATA, 0];
+const MEMBERSHIP: &[u8] = &[METADATA, 1];
 
 const GENERATION: &[u8] = b"generation";
 
-/// Where a state stands; written with every batch.
+/// The metadata of a state, written with every batch.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct StateMeta {
     pub(crate) applied: Option<LogId>,
     pub(crate) digest: Digest,
-    /// Changes up to here are compacted.
+    /// Change rows up to this index have been compacted.
     pub(crate) changes_floor: u64,
 }
 
-impl Standing {
+impl StateMeta {
     pub(crate) fn index(&self) -> u64 {
         self.applied.map_or(0, |id| id.index)
     }
 }
 
-/// The rows of one group.
+/// The storage of one group.
 pub(crate) struct GroupStore {
     pub(crate) shared: Arc<Shared>,
     log: String,
     meta: String,
     group: u32,
     generation: RwLock<u64>,
-    /// Index up to which the state survives a crash.
+    /// The index up to which the state has been flushed and survives a crash.
     flushed: AtomicU64,
 }
 
@@ -62,9 +62,9 @@ impl GroupStore {
         *store.generation.write() = generation;
         store.shared.ensure(&store.family_name(generation))?;
         store.drop_other_generations(generation)?;
-        store.shared.database.hold_manifest()?;
-        // Nothing else was written since the start: what can be read now has survived.
-        let index = store.with_state(standing)?.index();
+        store.shared.database.record_manifest()?;
+        // Nothing has been written since startup, so the state that is readable now is already on disk.
+        let index = store.with_state(state_meta)?.index();
         store.flushed.store(index, Ordering::Release);
         Ok(store)
     }
@@ -77,7 +77,7 @@ impl GroupStore {
         self.family(&self.log)
     }
 
-    /// Whether this is the name of the family of the log.
+    /// Returns whether `family` is this group's log family.
     pub(crate) fn is_log(&self, family: &str) -> bool {
         family == self.log
     }
@@ -86,7 +86,7 @@ impl GroupStore {
         self.family(&self.meta)
     }
 
-    /// Runs `work` with the family of the state, which stays the current one meanwhile.
+    /// Runs `work` with the current state family, which cannot be replaced in the meantime.
     pub(crate) fn with_state<R>(
         &self,
         work: impl FnOnce(&Db, &Family<'_>) -> io::Result<R>,
@@ -96,33 +96,33 @@ impl GroupStore {
         work(self.db(), &family)
     }
 
-    /// Runs `work` with the name of the state's family, which stays the current one meanwhile.
+    /// Runs `work` with the name of the current state family, which cannot be replaced in the meantime.
     pub(crate) fn with_state_name<R>(&self, work: impl FnOnce(&str) -> R) -> R {
         let generation = self.generation.read();
         work(&self.family_name(*generation))
     }
 
-    /// A row of `meta`.
+    /// Reads a row of `meta`.
     pub(crate) fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
         let value = self.db().get_pinned_cf(&self.meta_family()?, key).map_err(io_error)?;
         value.map(|bytes| decode(&bytes)).transpose()
     }
 
-    /// Makes the state durable up to `index` at least; does nothing where it is.
+    /// Flushes the state unless it is already durable up to `index`.
     pub(crate) fn flush_state(&self, index: u64) -> io::Result<()> {
         if self.flushed.load(Ordering::Acquire) >= index {
             return Ok(());
         }
         self.with_state(|db, family| {
-            let reached = standing(db, family)?.index();
+            let reached = state_meta(db, family)?.index();
             db.flush_cf(family).map_err(io_error)?;
             self.flushed.fetch_max(reached, Ordering::AcqRel);
             Ok(())
         })
     }
 
-    /// Replaces the state by the rows in `files`. A crash leaves either the old state or the new one.
-    pub(crate) fn replace_state(&self, expected: &SnapshotMeta, files: &[PathBuf]) -> io::Result<Standing> {
+    /// Replaces the state with the rows in `files`. A crash leaves either the old state or the new one.
+    pub(crate) fn replace_state(&self, expected: &SnapshotMeta, files: &[PathBuf]) -> io::Result<StateMeta> {
         let old = *self.generation.read();
         let (new, name) = (old + 1, self.family_name(old + 1));
         self.drop_other_generations(old).map_err(io::Error::other)?;
@@ -131,23 +131,23 @@ impl GroupStore {
         let mut ingest = IngestExternalFileOptions::default();
         ingest.set_move_files(true);
         self.db().ingest_external_file_cf_opts(&family, &ingest, files.to_vec()).map_err(io_error)?;
-        let standing = standing(self.db(), &family)?;
-        if standing.applied != expected.last_log_id {
+        let state_meta = state_meta(self.db(), &family)?;
+        if state_meta.applied != expected.last_log_id {
             let text =
-                format!("a snapshot at {:?} holds rows at {:?}", expected.last_log_id, standing.applied);
+                format!("a snapshot at {:?} holds rows at {:?}", expected.last_log_id, state_meta.applied);
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         let mut generation = self.generation.write();
         self.write_meta(GENERATION, &new)?;
         *generation = new;
-        self.flushed.store(standing.index(), Ordering::Release);
+        self.flushed.store(state_meta.index(), Ordering::Release);
         drop(generation);
         self.drop_other_generations(new).map_err(io::Error::other)?;
-        self.shared.database.hold_manifest()?;
-        Ok(standing)
+        self.shared.database.record_manifest()?;
+        Ok(state_meta)
     }
 
-    /// Writes a row of `meta`, and returns when it is durable; not for a task.
+    /// Writes a row of `meta` and blocks until it is durable. Must not be called from an async task.
     pub(crate) fn write_meta<T: Serialize>(&self, key: &[u8], value: &T) -> io::Result<()> {
         let mut batch = WriteBatch::default();
         batch.put_cf(&self.meta_family()?, key, encode(value)?);
@@ -156,7 +156,8 @@ impl GroupStore {
     }
 
     fn drop_other_generations(&self, keep: u64) -> Result<(), Error> {
-        // The next generation may be left from an install that a crash cut off, the one before from its end.
+        // A crash during a snapshot installation can leave the next generation behind, or the previous one if
+        // it happens at the end.
         for generation in [keep.wrapping_sub(1), keep + 1] {
             let name = self.family_name(generation);
             if self.db().cf_handle(&name).is_some() {
@@ -175,29 +176,29 @@ impl GroupStore {
     }
 }
 
-/// Where the state in `family` stands.
-pub(crate) fn standing(db: &Db, family: &Family<'_>) -> io::Result<Standing> {
+/// Reads the metadata of the state in `family`.
+pub(crate) fn state_meta(db: &Db, family: &Family<'_>) -> io::Result<StateMeta> {
     let value = db.get_pinned_cf(family, APPLIED).map_err(io_error)?;
-    value.map_or_else(|| Ok(Standing::default()), |bytes| decode(&bytes))
+    value.map_or_else(|| Ok(StateMeta::default()), |bytes| decode(&bytes))
 }
 
-/// The membership that the state in `family` was last told of.
+/// Reads the last membership applied to the state in `family`.
 pub(crate) fn membership(db: &Db, family: &Family<'_>) -> io::Result<Membership> {
     let value = db.get_pinned_cf(family, MEMBERSHIP).map_err(io_error)?;
     value.map_or_else(|| Ok(Membership::default()), |bytes| decode(&bytes))
 }
 
-/// As [`standing`], in a view of the past.
-pub(crate) fn standing_row() -> &'static [u8] {
+/// Returns the key that [`state_meta`] reads, for reading from a snapshot.
+pub(crate) fn state_meta_key() -> &'static [u8] {
     APPLIED
 }
 
-pub(crate) fn put_standing(
+pub(crate) fn put_state_meta(
     batch: &mut WriteBatch,
     family: &Family<'_>,
-    standing: &Standing,
+    state_meta: &StateMeta,
 ) -> io::Result<()> {
-    batch.put_cf(family, APPLIED, encode(standing)?);
+    batch.put_cf(family, APPLIED, encode(state_meta)?);
     Ok(())
 }
 
@@ -210,14 +211,14 @@ pub(crate) fn put_membership(
     Ok(())
 }
 
-/// The key of the change at `index`.
+/// Returns the key of the change row at `index`.
 pub(crate) fn change_key(index: u64) -> [u8; 9] {
     let mut key = [CHANGE; 9];
     key[1..].copy_from_slice(&index.to_be_bytes());
     key
 }
 
-/// The key in the state family of the machine's row `key`.
+/// Returns the key in the state family for the machine's row `key`.
 pub(crate) fn row_key(key: &[u8]) -> Vec<u8> {
     let mut prefixed = Vec::with_capacity(key.len() + 1);
     prefixed.push(ROW);

@@ -1,4 +1,4 @@
-//! A thread that looks after the store beside its work.
+//! The store's background maintenance thread.
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use super::Database;
 
-const TEND_EVERY: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The thread, which ends when this is dropped.
-pub(super) struct Keeper {
-    /// Both are there until it is dropped.
+/// A handle to the thread, which exits when the handle is dropped.
+pub(super) struct Maintenance {
+    /// Both fields are `Some` until drop.
     running: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Keeper {
+impl Maintenance {
     pub(super) fn spawn(database: Arc<Database>) -> io::Result<Self> {
         let (running, ended) = channel();
         let thread = Builder::new().name("raft-keep".to_owned()).spawn(move || run(&database, &ended))?;
@@ -24,7 +24,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Maintenance {
     fn drop(&mut self) {
         self.running = None;
         if let Some(thread) = self.thread.take()
@@ -36,7 +36,7 @@ impl Drop for Keeper {
 }
 
 fn run(database: &Database, ended: &Receiver<()>) {
-    while ended.recv_timeout(TEND_EVERY) == Err(RecvTimeoutError::Timeout) {
-        database.tend();
+    while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        database.maintain();
     }
 }

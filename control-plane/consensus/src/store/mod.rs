@@ -1,14 +1,14 @@
-//! The one RocksDB of a process, and the threads that look after it.
+//! The RocksDB instance and its background threads.
 mod database;
 mod flusher;
 mod group;
 mod keeper;
-mod mark;
 mod options;
 mod recovery;
 mod tail;
 #[cfg(test)]
 mod torn_test;
+mod watermark;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -25,53 +25,55 @@ use crate::Error;
 pub(crate) use database::Database;
 use flusher::Flusher;
 pub(crate) use group::{
-    GroupStore, ROW, Standing, change_key, membership, put_membership, put_standing, row_key, standing,
-    standing_row,
+    GroupStore, ROW, StateMeta, change_key, membership, put_membership, put_state_meta, row_key, state_meta,
+    state_meta_key,
 };
-use keeper::Keeper;
+use keeper::Maintenance;
 pub(crate) use options::{state_options, without_wal};
 
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
 pub(crate) type Family<'a> = Arc<BoundColumnFamily<'a>>;
 
-/// The RocksDB that holds the logs and the states of all groups of this process. Cheap to clone.
+/// A RocksDB instance that holds the logs and states of one or more groups. Cheap to clone.
 #[derive(Clone)]
 pub struct Store {
     pub(crate) shared: Arc<Shared>,
     closed: watch::Receiver<()>,
 }
 
-/// What the groups of a store have in common.
+/// The resources that the groups of a store share.
 pub(crate) struct Shared {
     pub(crate) database: Arc<Database>,
     pub(crate) flusher: Flusher,
-    _keeper: Keeper,
+    _maintenance: Maintenance,
     _kept: Kept,
     scratch: PathBuf,
     scratch_next: AtomicU64,
 }
 
-/// Files that a store has open at most: its tables, and as many others as logs, compactions and snapshots need at a time.
+/// Maximum number of files that a store keeps open: its SST files, plus enough for logs, compactions and
+/// snapshots.
 const OPEN_FILES_MAX: u64 = options::OPEN_TABLES_MAX as u64 + 64;
-/// The folder of the rows, in the store's.
-const ROWS: &str = "rocksdb";
-/// What the log must hold.
-const MARK: &str = "durable";
+/// The RocksDB directory within the store's directory.
+const DB_DIR: &str = "rocksdb";
+/// The name of the watermark file. See [`watermark`].
+const WATERMARK_FILE: &str = "durable";
 
 impl Store {
-    /// Whether there is a store in `path`, whole or not.
+    /// Returns whether `path` contains a store, even a damaged one.
     #[must_use]
     pub fn is_in(path: impl AsRef<Path>) -> bool {
         let path = path.as_ref();
-        path.join(ROWS).join("CURRENT").exists() || path.join(MARK).exists()
+        path.join(DB_DIR).join("CURRENT").exists() || path.join(WATERMARK_FILE).exists()
     }
 
-    /// Opens the store in `path`, creating it where nothing is.
+    /// Opens the store in `path`, creating it if it does not exist.
     ///
     /// # Errors
-    /// [`Error::Lost`] if writes that were acknowledged are not in the write-ahead log; [`Error::Damaged`] if its files
-    /// are not what they were; [`Error::Disk`] if they cannot be read or written; [`Error::Storage`] otherwise, such as
-    /// when another process has it open.
+    /// - [`Error::Lost`] if acknowledged writes are missing from the write-ahead log.
+    /// - [`Error::Damaged`] if files are corrupt or missing.
+    /// - [`Error::Disk`] if files cannot be read or written.
+    /// - [`Error::Storage`] otherwise, for example if another process has the store open.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
         let path = path.as_ref();
         let disk = |error: std::io::Error| Error::disk(path, error.to_string());
@@ -82,18 +84,19 @@ impl Store {
         }
         std::fs::create_dir_all(&scratch).map_err(disk)?;
         let kept = open_files::keep(OPEN_FILES_MAX);
-        let (db, written, mark) = recovery::open(path, &scratch)?;
+        let (db, written, watermark) = recovery::open(path, &scratch)?;
         let (sender, closed) = watch::channel(());
-        let database = Arc::new(Database::new(db, path, written, mark, lock, sender));
+        let database = Arc::new(Database::new(db, path, written, watermark, lock, sender));
         let flusher = Flusher::spawn(Arc::clone(&database))?;
-        let keeper = Keeper::spawn(Arc::clone(&database))?;
+        let maintenance = Maintenance::spawn(Arc::clone(&database))?;
         let scratch_next = AtomicU64::new(0);
-        let shared = Shared { database, flusher, _keeper: keeper, _kept: kept, scratch, scratch_next };
+        let shared =
+            Shared { database, flusher, _maintenance: maintenance, _kept: kept, scratch, scratch_next };
         Ok(Self { shared: Arc::new(shared), closed })
     }
 
-    /// Waits until every group and reader has let go of the store and its files are released. Shut the groups down
-    /// first.
+    /// Waits until every group and reader has dropped the store and its files are closed. Shut the groups
+    /// down first.
     pub async fn close(self) {
         let Self { shared, mut closed } = self;
         drop(shared);
@@ -105,12 +108,14 @@ impl Store {
     }
 }
 
-/// Takes the lock that RocksDB will take, for files are changed before it does. It belongs to the process, and is lost when any
-/// descriptor of its file is closed: the one that is returned must outlive the database.
+/// Takes RocksDB's lock early, because recovery modifies files before RocksDB opens them.
+///
+/// The lock belongs to the process and is released when any descriptor of the file is closed, so the returned
+/// file must outlive the database.
 fn lock(path: &Path) -> Result<File, Error> {
-    let rows = path.join(ROWS);
-    std::fs::create_dir_all(&rows).map_err(|error| Error::disk(path, error.to_string()))?;
-    let file = File::options().create(true).truncate(false).write(true).open(rows.join("LOCK"));
+    let db_dir = path.join(DB_DIR);
+    std::fs::create_dir_all(&db_dir).map_err(|error| Error::disk(path, error.to_string()))?;
+    let file = File::options().create(true).truncate(false).write(true).open(db_dir.join("LOCK"));
     let file = file.map_err(|error| Error::disk(path, error.to_string()))?;
     match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
@@ -126,7 +131,7 @@ impl Shared {
         &self.database.db
     }
 
-    /// The column family `name`, made where it is absent.
+    /// Creates the column family `name` if it does not exist.
     fn ensure(&self, name: &str) -> Result<(), Error> {
         if self.db().cf_handle(name).is_none() {
             self.db().create_cf(name, &options::family_options(name))?;
@@ -134,27 +139,27 @@ impl Shared {
         Ok(())
     }
 
-    /// A new empty folder on the store's file system, removed when dropped.
-    pub(crate) fn scratch(&self) -> std::io::Result<Scratch> {
+    /// Creates a temporary directory on the store's file system.
+    pub(crate) fn scratch(&self) -> std::io::Result<ScratchDir> {
         let number = self.scratch_next.fetch_add(1, Ordering::Relaxed);
         let path = self.scratch.join(number.to_string());
         std::fs::create_dir(&path)?;
-        Ok(Scratch { path })
+        Ok(ScratchDir { path })
     }
 }
 
-/// A folder that lives as long as this value.
-pub(crate) struct Scratch {
+/// A temporary directory that is deleted on drop.
+pub(crate) struct ScratchDir {
     path: PathBuf,
 }
 
-impl Scratch {
+impl ScratchDir {
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
             tracing::debug!(path = %self.path.display(), %error, "a scratch folder stays until the next start");

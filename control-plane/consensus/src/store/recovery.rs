@@ -1,107 +1,109 @@
-//! Opening what an earlier process left, and refusing to when acknowledged writes are not in it.
+//! Opens an existing database, and refuses to if acknowledged writes are missing.
 use std::path::Path;
 
 use rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
-use super::database::surviving;
-use super::mark::{Manifest, Mark, Promise};
-use super::{Db, MARK, ROWS, options, tail};
+use super::database::write_counters;
+use super::watermark::{DurablePoint, Manifest, Watermark};
+use super::{DB_DIR, Db, WATERMARK_FILE, options, tail};
 use crate::Error;
 
-/// The database in `folder`, the number of its last durable write, and the mark that promises those. `scratch` is an empty
-/// folder on the same file system.
-pub(super) fn open(folder: &Path, scratch: &Path) -> Result<(Db, u64, Mark), Error> {
-    let (rows, mark) = (folder.join(ROWS), folder.join(MARK));
-    let promised = Mark::read(&mark).map_err(|error| unreadable(folder, &error))?;
-    let present = rows.join("CURRENT").exists();
-    if promised.is_none() && !present {
-        // First, so that a store without it is an older one.
-        create(folder, Promise::default())?;
+/// Opens the database in `dir`. Returns it with the sequence number of its last durable write and an
+/// up-to-date watermark. `scratch` must be an empty directory on the same file system.
+pub(super) fn open(dir: &Path, scratch: &Path) -> Result<(Db, u64, Watermark), Error> {
+    let (db_dir, watermark) = (dir.join(DB_DIR), dir.join(WATERMARK_FILE));
+    let recorded = Watermark::read(&watermark).map_err(|error| unreadable(dir, &error))?;
+    let present = db_dir.join("CURRENT").exists();
+    if recorded.is_none() && !present {
+        // Create the watermark first, so that a database without one must be from an earlier release.
+        create(dir, DurablePoint::default())?;
     }
-    let due = promised.unwrap_or_default();
-    if !present && due.writes > 0 {
-        return Err(Error::lost(folder, 0, due.writes));
+    let required = recorded.unwrap_or_default();
+    if !present && required.writes > 0 {
+        return Err(Error::lost(dir, 0, required.writes));
     }
     if present {
-        check_manifest(folder, &rows, due.manifest)?;
+        check_manifest(dir, &db_dir, required.manifest)?;
     }
-    if present && promised.is_some() {
-        tail::cut(&rows, scratch, |logs| is_complete(&rows, logs, due.writes))
-            .map_err(|error| Error::disk(folder, error.to_string()))?;
+    if present && recorded.is_some() {
+        tail::truncate_torn_tail(&db_dir, scratch, |logs| is_complete(&db_dir, logs, required.writes))
+            .map_err(|error| Error::disk(dir, error.to_string()))?;
     }
-    let failed = |error: rocksdb::Error| Error::of_store(folder, error.into_string());
-    let db = open_rows(&rows).map_err(failed)?;
-    let (last, count) = surviving(&db).map_err(failed)?;
-    if count < last.max(due.writes) {
-        return Err(Error::lost(folder, count, last.max(due.writes)));
+    let failed = |error: rocksdb::Error| Error::classify(dir, error.into_string());
+    let db = open_db(&db_dir).map_err(failed)?;
+    let (last, count) = write_counters(&db).map_err(failed)?;
+    if count < last.max(required.writes) {
+        return Err(Error::lost(dir, count, last.max(required.writes)));
     }
-    if promised.is_none() && present {
+    if recorded.is_none() && present {
         if last > 0 {
-            let reason =
-                format!("{} is missing: nobody can tell what the write-ahead log must hold", mark.display());
-            return Err(damaged(folder, reason));
+            let reason = format!(
+                "{} is missing: nobody can tell what the write-ahead log must hold",
+                watermark.display()
+            );
+            return Err(damaged(dir, reason));
         }
         tracing::warn!(
-            path = %folder.display(),
+            path = %dir.display(),
             "this store is of an earlier version: what its write-ahead log must hold is recorded from now on"
         );
     }
-    // What was recovered from the log is in SST files by now, and the manifest has been written anew.
-    let manifest = Manifest::in_use(&rows).map_err(|error| unreadable(folder, &error))?;
-    let mark = create(folder, Promise { writes: last, manifest })?;
-    Ok((db, last, mark))
+    // By now the recovered writes are in SST files, and the manifest has been rewritten.
+    let manifest = Manifest::in_use(&db_dir).map_err(|error| unreadable(dir, &error))?;
+    let watermark = create(dir, DurablePoint { writes: last, manifest })?;
+    Ok((db, last, watermark))
 }
 
-/// The manifest only grows, or is replaced by a later one.
-fn check_manifest(folder: &Path, rows: &Path, due: Manifest) -> Result<(), Error> {
-    let manifest = Manifest::in_use(rows).map_err(|error| unreadable(folder, &error))?;
-    if manifest < due {
-        let reason = format!("its manifest is older than it was: {manifest:?} is there, {due:?} was");
-        return Err(damaged(folder, reason));
+/// Checks that the manifest has not regressed: it may only grow or be replaced by a later one.
+fn check_manifest(dir: &Path, db_dir: &Path, required: Manifest) -> Result<(), Error> {
+    let manifest = Manifest::in_use(db_dir).map_err(|error| unreadable(dir, &error))?;
+    if manifest < required {
+        let reason = format!("its manifest is older than it was: {manifest:?} is there, {required:?} was");
+        return Err(damaged(dir, reason));
     }
     Ok(())
 }
 
-fn open_rows(rows: &Path) -> Result<Db, rocksdb::Error> {
+fn open_db(db_dir: &Path) -> Result<Db, rocksdb::Error> {
     let options = options::database_options();
     let mut names = vec![DEFAULT_COLUMN_FAMILY_NAME.to_owned()];
-    if rows.join("CURRENT").exists() {
-        names = Db::list_cf(&options, rows)?;
+    if db_dir.join("CURRENT").exists() {
+        names = Db::list_cf(&options, db_dir)?;
     }
     let families = names.into_iter().map(|name| {
         let options = options::family_options(&name);
         (name, options)
     });
-    Db::open_cf_with_opts(&options, rows, families)
+    Db::open_cf_with_opts(&options, db_dir, families)
 }
 
-/// Whether all of the promised `writes` are there, and none is missing between them, with the write-ahead logs in the folder
-/// `logs`. Changes nothing.
-fn is_complete(rows: &Path, logs: &Path, writes: u64) -> bool {
+/// Returns whether the database, opened with the write-ahead logs in `logs`, has at least `writes` writes and
+/// no gaps. Modifies nothing.
+fn is_complete(db_dir: &Path, logs: &Path, writes: u64) -> bool {
     let mut options = options::database_options();
     options.create_if_missing(false);
     options.set_wal_dir(logs);
     let counts = [(DEFAULT_COLUMN_FAMILY_NAME, options::family_options(DEFAULT_COLUMN_FAMILY_NAME))];
-    let found =
-        Db::open_cf_with_opts_for_read_only(&options, rows, counts, false).and_then(|db| surviving(&db));
+    let found = Db::open_cf_with_opts_for_read_only(&options, db_dir, counts, false)
+        .and_then(|db| write_counters(&db));
     found.is_ok_and(|(last, count)| count >= last.max(writes))
 }
 
-fn create(folder: &Path, promise: Promise) -> Result<Mark, Error> {
-    Mark::create(&folder.join(MARK), promise).map_err(|error| Error::disk(folder, error.to_string()))
+fn create(dir: &Path, point: DurablePoint) -> Result<Watermark, Error> {
+    Watermark::create(&dir.join(WATERMARK_FILE), point).map_err(|error| Error::disk(dir, error.to_string()))
 }
 
-fn damaged(folder: &Path, reason: String) -> Error {
-    Error::Damaged { path: folder.display().to_string(), reason }
+fn damaged(dir: &Path, reason: String) -> Error {
+    Error::Damaged { path: dir.display().to_string(), reason }
 }
 
-/// Of the mark or the manifest.
-fn unreadable(folder: &Path, error: &std::io::Error) -> Error {
+/// Classifies an error in reading the watermark or the manifest.
+fn unreadable(dir: &Path, error: &std::io::Error) -> Error {
     use std::io::ErrorKind::{InvalidData, NotFound};
     let reason = format!("the record of what it must hold, or its manifest: {error}");
     if matches!(error.kind(), InvalidData | NotFound) {
-        damaged(folder, reason)
+        damaged(dir, reason)
     } else {
-        Error::disk(folder, reason)
+        Error::disk(dir, reason)
     }
 }

@@ -1,6 +1,7 @@
-//! What is left of a store that a crash, a disk or a person damaged: all that was acknowledged, or a refusal.
+//! A store damaged by a crash, a disk or an operator must either have every acknowledged write or refuse to
+//! open.
 //!
-//! The files are copied while the store is open, as the death of its process would leave them.
+//! The tests copy the files while the store is open, which captures them as a process crash would leave them.
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,10 +13,10 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, RaftLogReader as _};
 use tempfile::TempDir;
 
-use super::{MARK, ROWS, Store, options};
+use super::{DB_DIR, Store, WATERMARK_FILE, options};
 use crate::Error;
 use crate::log::LogStore;
-use crate::suite::folder;
+use crate::suite::temp_dir;
 use crate::types::{Blob, Entry, LogId, Vote};
 
 const GROUP: u32 = 1;
@@ -23,30 +24,30 @@ const GROUP: u32 = 1;
 fn entry(index: u64) -> Entry {
     let id =
         LogId::new(openraft::impls::leader_id_std::LeaderId::<u64, u64>::new(1, 1).to_committed(), index);
-    // Some span blocks of the log, most don't.
+    // Some entries span several blocks of the write-ahead log, but most do not.
     let size = if index % 9 == 4 { 40_000 } else { 40 + usize::try_from(index).expect("small") };
     Entry::new(id, EntryPayload::Normal(Blob(vec![7; size].into())))
 }
 
-/// A store that is written to, and what it has acknowledged.
-struct Live {
-    folder: TempDir,
+/// An open store, with the entries and the term that it has acknowledged.
+struct LiveStore {
+    dir: TempDir,
     store: Store,
     log: LogStore,
     entries: u64,
     term: u64,
 }
 
-impl Live {
+impl LiveStore {
     fn open() -> Self {
-        let folder = folder();
-        let store = Store::open(folder.path()).expect("a fresh store opens");
+        let dir = temp_dir();
+        let store = Store::open(dir.path()).expect("a fresh store opens");
         let log =
             LogStore::open(Arc::new(store.group(GROUP).expect("a fresh group opens"))).expect("an empty log");
-        Self { folder, store, log, entries: 0, term: 0 }
+        Self { dir, store, log, entries: 0, term: 0 }
     }
 
-    /// Appends an entry, which is acknowledged when this returns.
+    /// Appends an entry and waits until it is durable.
     async fn append(&mut self) {
         self.log.append([entry(self.entries)], IOFlushed::noop()).await.expect("it is written");
         self.store.shared.flusher.flushed().await.expect("it is flushed");
@@ -58,8 +59,8 @@ impl Live {
         self.log.save_vote(&Vote::new(self.term, 1)).await.expect("it is durable");
     }
 
-    /// Writes what reaches the file and is not acknowledged.
-    fn write_on(&self, entries: u64) {
+    /// Writes entries that reach the file but are neither synced nor acknowledged.
+    fn write_unsynced(&self, entries: u64) {
         let database = &self.store.shared.database;
         for index in self.entries..self.entries + entries {
             let mut batch = rocksdb::WriteBatch::default();
@@ -70,29 +71,29 @@ impl Live {
         database.db.flush_wal(false).expect("it reaches the file");
     }
 
-    fn image(&self) -> Image {
-        let files = files(self.folder.path());
-        Image { files, entries: self.entries, term: self.term }
+    fn image(&self) -> CrashImage {
+        let files = files(self.dir.path());
+        CrashImage { files, entries: self.entries, term: self.term }
     }
 }
 
 fn files(root: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let rows =
-        fs::read_dir(root.join(ROWS)).expect("it is there").map(|file| file.expect("listed").file_name());
-    let names = rows.map(|name| Path::new(ROWS).join(name)).chain([MARK.into()]);
+    let db_dir =
+        fs::read_dir(root.join(DB_DIR)).expect("it is there").map(|file| file.expect("listed").file_name());
+    let names = db_dir.map(|name| Path::new(DB_DIR).join(name)).chain([WATERMARK_FILE.into()]);
     names.map(|name| (name.clone(), fs::read(root.join(name)).expect("read"))).collect()
 }
 
-/// The files as they were found, and what had been acknowledged.
+/// A copy of the store's files, with the entries and the term that had been acknowledged.
 #[derive(Clone)]
-struct Image {
+struct CrashImage {
     files: BTreeMap<PathBuf, Vec<u8>>,
     entries: u64,
     term: u64,
 }
 
-impl Image {
-    /// The names of the logs, the oldest first.
+impl CrashImage {
+    /// Returns the names of the write-ahead logs, oldest first.
     fn logs(&self) -> Vec<PathBuf> {
         let log = |name: &&PathBuf| name.extension().is_some_and(|extension| extension == "log");
         self.files.keys().filter(log).cloned().collect()
@@ -103,37 +104,38 @@ impl Image {
         found.expect("there is such a file").clone()
     }
 
-    fn with(&self, name: &Path, change: impl FnOnce(&mut Vec<u8>)) -> Image {
+    fn with(&self, name: &Path, change: impl FnOnce(&mut Vec<u8>)) -> CrashImage {
         let mut changed = self.clone();
         change(changed.files.get_mut(name).expect("there is such a file"));
         changed
     }
 
-    fn without(&self, name: &Path) -> Image {
+    fn without(&self, name: &Path) -> CrashImage {
         let mut changed = self.clone();
         changed.files.remove(name);
         changed
     }
 
-    /// Starts from these files. What was acknowledged is there, or the start is refused for a reason of this kind.
+    /// Opens a store from these files. Asserts that it has every acknowledged write, or fails with an error
+    /// that calls for replacing the replica.
     async fn start(&self) -> Result<u64, Error> {
-        let folder = folder();
-        fs::create_dir(folder.path().join(ROWS)).expect("made");
+        let dir = temp_dir();
+        fs::create_dir(dir.path().join(DB_DIR)).expect("made");
         for (name, content) in &self.files {
-            fs::write(folder.path().join(name), content).expect("written");
+            fs::write(dir.path().join(name), content).expect("written");
         }
-        let opened = self.open(folder.path()).await;
+        let opened = self.open(dir.path()).await;
         if let Err(refused) = &opened {
             assert!(refused.needs_replacement(), "{refused}");
-            // The first attempt has cleared nothing up.
-            let again = self.open(folder.path()).await;
+            // The first attempt must not have removed the evidence.
+            let again = self.open(dir.path()).await;
             assert!(again.as_ref().is_err_and(Error::needs_replacement), "after {refused}: {again:?}");
         }
         opened
     }
 
-    async fn open(&self, folder: &Path) -> Result<u64, Error> {
-        let store = Store::open(folder)?;
+    async fn open(&self, dir: &Path) -> Result<u64, Error> {
+        let store = Store::open(dir)?;
         let mut log = LogStore::open(Arc::new(store.group(GROUP)?))?;
         let there = log.try_get_log_entries(..).await.expect("the entries are read");
         let indices: Vec<u64> = there.iter().map(|entry| entry.log_id.index).collect();
@@ -149,16 +151,16 @@ impl Image {
     }
 }
 
-/// Offsets of a file, close together where few bytes make a difference.
-fn sample(from: usize, to: usize, about: usize) -> Vec<usize> {
-    let step = ((to - from) / about).max(1);
-    // Odd, so that the samples wander through the fields of the records.
+/// Returns roughly `count` evenly spaced offsets in `from..to`, plus the last one.
+fn sample(from: usize, to: usize, count: usize) -> Vec<usize> {
+    let step = ((to - from) / count).max(1);
+    // An odd step makes the samples hit different fields of the records.
     (from..to).step_by(step | 1).chain([to.saturating_sub(1).max(from)]).collect()
 }
 
 #[tokio::test]
-async fn a_log_that_was_cut_short_is_found_out() {
-    let mut live = Live::open();
+async fn a_truncated_log_is_detected() {
+    let mut live = LiveStore::open();
     let mut ends = Vec::new();
     for n in 0..24 {
         if n % 5 == 3 {
@@ -169,20 +171,20 @@ async fn a_log_that_was_cut_short_is_found_out() {
         ends.push(live.image().files[&live.image().logs()[0]].len());
     }
     let synced = *ends.last().expect("there are some");
-    live.write_on(6);
+    live.write_unsynced(6);
     let image = live.image();
     let [log] = &image.logs()[..] else { panic!("one log: {:?}", image.logs()) };
     let length = image.files[log].len();
     assert!(length > synced, "some is not acknowledged");
     assert!(matches!(image.start().await, Ok(count) if count == live.entries + 6));
 
-    // Between records, inside of them, and at the last byte.
+    // Truncate inside records, between records, and at the last byte.
     let offsets = sample(0, synced, 30).into_iter().chain(ends.iter().copied().filter(|end| *end < synced));
     for offset in offsets.chain([synced - 1]) {
         let started = image.with(log, |bytes| bytes.truncate(offset)).start().await;
         assert!(matches!(started, Err(Error::Lost { .. })), "cut at {offset} of {synced}: {started:?}");
     }
-    // A true torn tail.
+    // A real torn tail: only unacknowledged writes are lost.
     for offset in sample(synced, length, 20) {
         let started = image.with(log, |bytes| bytes.truncate(offset)).start().await;
         assert!(started.is_ok(), "cut at {offset}, {synced} are acknowledged: {started:?}");
@@ -196,17 +198,17 @@ async fn a_log_that_was_cut_short_is_found_out() {
     );
 }
 
-/// Of what was on its way to the disk when the power went some pages arrived.
+/// Simulates a power loss in which only some pages of the unsynced writes reached the disk.
 #[tokio::test]
-async fn a_torn_end_that_nobody_was_told_of_is_cut_off() {
+async fn an_unacknowledged_torn_tail_is_truncated() {
     const PAGE: usize = 4096;
-    let mut live = Live::open();
+    let mut live = LiveStore::open();
     for _ in 0..12 {
         live.append().await;
         live.vote().await;
     }
     let synced = live.image().files[&live.image().logs()[0]].len();
-    live.write_on(30);
+    live.write_unsynced(30);
     let image = live.image();
     let log = &image.logs()[0];
     let length = image.files[log].len();
@@ -222,7 +224,7 @@ async fn a_torn_end_that_nobody_was_told_of_is_cut_off() {
         }
     }
     assert!(counts.is_sorted() && counts.last() > counts.first(), "what comes before is kept: {counts:?}");
-    // The same in front of something that was acknowledged.
+    // The same damage before an acknowledged write must be rejected.
     for page in [0, synced / 2] {
         let torn = image.with(log, |bytes| bytes[page..page + 64].fill(0));
         assert!(torn.start().await.is_err(), "zeros at {page} of {synced}");
@@ -230,33 +232,33 @@ async fn a_torn_end_that_nobody_was_told_of_is_cut_off() {
 }
 
 #[tokio::test]
-async fn flipped_bits_never_take_anything_away() {
-    let mut live = Live::open();
+async fn flipped_bits_never_cause_silent_loss() {
+    let mut live = LiveStore::open();
     for _ in 0..12 {
         live.append().await;
         live.vote().await;
     }
     let synced = live.image().files[&live.image().logs()[0]].len();
-    live.write_on(3);
+    live.write_unsynced(3);
     let image = live.image();
     let log = &image.logs()[0];
     let flip =
         async |offset: usize| image.with(log, |bytes| bytes[offset] ^= 1 << (offset % 8)).start().await;
     let mut refused = 0;
     for offset in sample(0, synced, 50) {
-        // A flip in what RocksDB does not read, such as the padding of a block, does no harm.
+        // A flip in bytes that RocksDB does not read, such as block padding, is harmless.
         refused += usize::from(flip(offset).await.is_err());
     }
     assert!(refused > 40, "{refused} were noticed");
     for offset in sample(synced, image.files[log].len(), 10) {
         let started = flip(offset).await;
-        assert!(started.is_ok(), "nobody was told of what is at {offset}: {started:?}");
+        assert!(started.is_ok(), "the write at {offset} was not acknowledged: {started:?}");
     }
 }
 
 #[tokio::test]
-async fn an_older_log_is_watched_too() {
-    let mut live = Live::open();
+async fn damage_to_an_older_log_is_detected() {
+    let mut live = LiveStore::open();
     for _ in 0..6 {
         live.append().await;
     }
@@ -264,7 +266,7 @@ async fn an_older_log_is_watched_too() {
         let db = &live.store.shared.database.db;
         db.flush_cf(&db.cf_handle(family).expect("it is there")).expect("flushed");
     };
-    // Another log begins, and the first one is kept for the entries in it.
+    // Start a new write-ahead log. The first one is retained for its unflushed entries.
     flush("meta.1");
     flush("default");
     for _ in 0..6 {
@@ -288,58 +290,58 @@ async fn an_older_log_is_watched_too() {
 }
 
 #[tokio::test]
-async fn a_store_that_cannot_be_read_says_how_to_replace_it() {
-    let mut live = Live::open();
+async fn an_unreadable_store_reports_how_to_replace_it() {
+    let mut live = LiveStore::open();
     live.append().await;
     live.vote().await;
     let image = live.image();
     let manifest = image.named("MANIFEST");
     let current = image.named("CURRENT");
-    let mark = PathBuf::from(MARK);
+    let watermark = PathBuf::from(WATERMARK_FILE);
     for (what, damaged) in [
         ("no MANIFEST", image.without(&manifest)),
         ("half a MANIFEST", image.with(&manifest, |bytes| bytes.truncate(bytes.len() / 2))),
         ("a changed MANIFEST", image.with(&manifest, |bytes| bytes[20] ^= 0xff)),
         ("no CURRENT", image.without(&current)),
         ("an empty CURRENT", image.with(&current, Vec::clear)),
-        ("no mark", image.without(&mark)),
-        ("a mark of zeros", image.with(&mark, |bytes| bytes.fill(0))),
-        ("half a mark", image.with(&mark, |bytes| bytes.truncate(10))),
+        ("no mark", image.without(&watermark)),
+        ("a mark of zeros", image.with(&watermark, |bytes| bytes.fill(0))),
+        ("half a mark", image.with(&watermark, |bytes| bytes.truncate(10))),
     ] {
         let Err(error) = damaged.start().await else { panic!("{what}: it started") };
         let text = error.to_string();
         assert!(text.contains("replace this replica: stop it, remove it"), "{what}: {text}");
     }
-    // The older of its two records is torn.
-    let torn = image.with(&mark, |bytes| bytes[4096..4104].fill(0));
-    let also = image.with(&mark, |bytes| bytes[..8].fill(0));
+    // Tearing either of the watermark's two records is harmless.
+    let torn = image.with(&watermark, |bytes| bytes[4096..4104].fill(0));
+    let also = image.with(&watermark, |bytes| bytes[..8].fill(0));
     for (what, image) in [("the second", torn), ("the first", also)] {
         assert!(image.start().await.is_ok(), "{what} record of the mark is torn");
     }
 }
 
 #[tokio::test]
-async fn a_store_of_an_earlier_version_is_taken_over_once() {
-    let folder = folder();
-    let rows = folder.path().join(ROWS);
+async fn a_store_without_a_watermark_is_upgraded_once() {
+    let dir = temp_dir();
+    let db_dir = dir.path().join(DB_DIR);
     {
         let mut all = options::database_options();
         all.create_missing_column_families(true);
         let families = ["log.1", "meta.1", "state.1.0"].map(|name| (name, options::family_options(name)));
-        let db = super::Db::open_cf_with_opts(&all, &rows, families).expect("it opens");
+        let db = super::Db::open_cf_with_opts(&all, &db_dir, families).expect("it opens");
         let family = db.cf_handle("log.1").expect("it is there");
         let value = crate::types::encode(&entry(0)).expect("encoded");
         db.put_cf(&family, 0_u64.to_be_bytes(), value).expect("written");
         db.flush_wal(true).expect("durable");
     }
-    assert!(Store::is_in(folder.path()));
-    let store = Store::open(folder.path()).expect("it is taken over");
+    assert!(Store::is_in(dir.path()));
+    let store = Store::open(dir.path()).expect("it is taken over");
     let mut log =
         LogStore::open(Arc::new(store.group(GROUP).expect("the group opens"))).expect("the log opens");
     log.save_vote(&Vote::new(3, 1)).await.expect("it is durable");
     drop(log);
     store.close().await;
-    let image = Image { files: files(folder.path()), entries: 1, term: 3 };
+    let image = CrashImage { files: files(dir.path()), entries: 1, term: 3 };
     assert!(matches!(image.start().await, Ok(1)));
-    image.without(Path::new(MARK)).start().await.expect_err("only once");
+    image.without(Path::new(WATERMARK_FILE)).start().await.expect_err("only once");
 }

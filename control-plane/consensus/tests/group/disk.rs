@@ -1,19 +1,19 @@
-//! Full disks: they stop a replica, and not the group.
+//! A full disk stops one replica, but not the group.
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::common::{PATIENCE, Replica, agree, cluster, eventually, leader, propose};
+use crate::common::{Replica, TIMEOUT, cluster, eventually, leader, propose, wait_for_convergence};
 use anyhow::{Context as _, Result, bail, ensure};
 use revoq_consensus::Error;
 
-/// A file system in memory, small enough to be filled.
-struct Small {
+/// A tmpfs that is small enough to fill.
+struct SmallDisk {
     at: PathBuf,
 }
 
-impl Small {
-    /// `None` where this process may not mount.
+impl SmallDisk {
+    /// Returns `None` if this process is not permitted to mount.
     fn mount(at: &Path) -> Result<Option<Self>> {
         std::fs::create_dir_all(at)?;
         let mounted =
@@ -26,7 +26,7 @@ impl Small {
         Ok(Some(Self { at: at.to_owned() }))
     }
 
-    /// Takes what is left, also of what was reserved and given back since the last time.
+    /// Fills all free space, including any that was released since the last call.
     fn fill(&self) -> Result<()> {
         let mut file = std::fs::File::options().create(true).append(true).open(self.at.join("filler"))?;
         loop {
@@ -43,32 +43,33 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         let unmounted = Command::new("umount").arg("--lazy").arg(&self.at).status();
         assert!(unmounted.is_ok_and(|status| status.success()), "{} stays mounted", self.at.display());
     }
 }
 
-/// The first replica, which leads at first, has a small disk.
-async fn on_a_small_disk(root: &Path) -> Result<Option<(Small, Vec<Replica>)>> {
-    let Some(disk) = Small::mount(&root.join("1"))? else { return Ok(None) };
+/// Starts a cluster whose first replica, the initial leader, has a small disk.
+async fn on_a_small_disk(root: &Path) -> Result<Option<(SmallDisk, Vec<Replica>)>> {
+    let Some(disk) = SmallDisk::mount(&root.join("1"))? else { return Ok(None) };
     let replicas = cluster(root, 3).await?;
     ensure!(leader(&replicas).await? == 0);
     propose(&replicas[0], "k=1").await?;
     Ok(Some((disk, replicas)))
 }
 
-/// Waits until the first replica has stopped for its disk, while changes go on through the others.
-async fn stops(disk: &Small, replicas: &[Replica], changes: bool) -> Result<()> {
+/// Waits until the first replica stops with a disk error. If `changes` is set, keeps proposing through the
+/// others.
+async fn wait_for_disk_error(disk: &SmallDisk, replicas: &[Replica], changes: bool) -> Result<()> {
     let stopped =
-        replicas[0].run(|group| async move { tokio::time::timeout(PATIENCE, group.stopped()).await });
+        replicas[0].run(|group| async move { tokio::time::timeout(TIMEOUT, group.stopped()).await });
     tokio::pin!(stopped);
     let mut n = 0;
     let reason = loop {
         disk.fill()?;
         let change = async {
-            // While its leader stops the outcome may be unknown.
+            // The outcome may be unknown while the leader is stopping.
             let _ = replicas[1 + n % 2].propose(&format!("k{n}={}", "x".repeat(50_000))).await;
         };
         tokio::select! {
@@ -88,12 +89,12 @@ async fn stops(disk: &Small, replicas: &[Replica], changes: bool) -> Result<()> 
 }
 
 #[tokio::test]
-async fn a_full_disk_stops_one_replica_and_the_others_go_on() -> Result<()> {
+async fn a_full_disk_stops_one_replica_and_the_others_continue() -> Result<()> {
     let root = tempfile::tempdir()?;
     let Some((disk, mut replicas)) = on_a_small_disk(root.path()).await? else { return Ok(()) };
-    // First while it leads, then while it follows.
+    // The replica is the leader in the first round and a follower in the second.
     for round in 0..2 {
-        stops(&disk, &replicas, true).await?;
+        wait_for_disk_error(&disk, &replicas, true).await?;
         let full = replicas.remove(0);
         for n in 0..20 {
             propose(&replicas[n % 2], &format!("during={round}.{n}")).await?;
@@ -103,9 +104,9 @@ async fn a_full_disk_stops_one_replica_and_the_others_go_on() -> Result<()> {
         replicas.insert(0, full.start().await?);
         leader(&replicas).await?;
         propose(&replicas[0], &format!("after={round}")).await?;
-        agree(&replicas).await?;
+        wait_for_convergence(&replicas).await?;
         ensure!(replicas[0].value("during")? == Some(format!("={round}.19")), "it has caught up");
-        ensure!(!replicas[0].leads(), "the others lead");
+        ensure!(!replicas[0].is_leader(), "the others lead");
     }
     for replica in replicas {
         replica.stop().await;
@@ -114,27 +115,27 @@ async fn a_full_disk_stops_one_replica_and_the_others_go_on() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_cannot_be_written_in_the_background_stops_it_too() -> Result<()> {
+async fn a_failed_background_flush_stops_the_replica() -> Result<()> {
     let root = tempfile::tempdir()?;
     let Some((disk, mut replicas)) = on_a_small_disk(root.path()).await? else { return Ok(()) };
     for n in 0..100_u64 {
-        // Nothing that a compression makes small, and more than what the closed log gives back.
+        // Use incompressible values, totalling more than the space freed by closing the write-ahead log.
         let part = |part: u64| format!("{:x}", (n << 32 | part).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let value: String = (0..2500).map(part).collect();
         propose(&replicas[0], &format!("k{n}={value}")).await?;
     }
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     disk.fill()?;
-    // Nothing is appended: it is the flush of the state that finds no room.
+    // Nothing is appended, so it is the flush of the state that runs out of space.
     replicas[0].run(|group| async move { group.compact().await }).await?;
-    stops(&disk, &replicas, false).await?;
+    wait_for_disk_error(&disk, &replicas, false).await?;
     let full = replicas.remove(0);
-    eventually("another leads", async || Ok(replicas.iter().any(Replica::leads))).await?;
+    eventually("another leads", async || Ok(replicas.iter().any(Replica::is_leader))).await?;
     propose(&replicas[0], "k=2").await?;
     let full = full.kill().await;
     disk.free()?;
     replicas.insert(0, full.start().await?);
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     for replica in replicas {
         replica.stop().await;
     }

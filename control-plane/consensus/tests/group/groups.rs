@@ -1,14 +1,14 @@
-//! Several groups in one process share a store and keep apart.
+//! Several groups share one store without affecting each other.
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::common::{PATIENCE, Plaintext, Register, config};
+use crate::common::{KvMachine, Plaintext, TIMEOUT, config};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use revoq_consensus::{Applied, Config, Group, Machine, Store};
 use revoq_rows::{ReadError, Reader, Write};
 
-/// Another kind of machine: it counts.
+/// A second machine type, which counts commands.
 struct Counter;
 
 impl Machine for Counter {
@@ -40,21 +40,21 @@ async fn start<M: Machine>(store: &Store, group: u32, machine: Arc<M>) -> Result
         group.bootstrap("127.0.0.1:1").await?;
     }
     let mut leadership = group.leadership();
-    tokio::time::timeout(PATIENCE, leadership.wait_for(|now| now.is_leader)).await??;
+    tokio::time::timeout(TIMEOUT, leadership.wait_for(|now| now.is_leader)).await??;
     Ok(group)
 }
 
-async fn both(folder: &Path) -> Result<(Store, Group<Register>, Group<Counter>)> {
-    let store = Store::open(folder)?;
-    let register = start(&store, 1, Arc::new(Register::default())).await?;
+async fn both(dir: &Path) -> Result<(Store, Group<KvMachine>, Group<Counter>)> {
+    let store = Store::open(dir)?;
+    let register = start(&store, 1, Arc::new(KvMachine::default())).await?;
     let counter = start(&store, 2, Arc::new(Counter)).await?;
     Ok((store, register, counter))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_kinds_of_groups_share_a_store() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (store, register, counter) = both(folder.path()).await?;
+    let dir = tempfile::tempdir()?;
+    let (store, register, counter) = both(dir.path()).await?;
     for n in 1..=50_u64 {
         let (one, two) =
             tokio::join!(register.propose(format!("k={n}").into_bytes()), counter.propose(Vec::new()));
@@ -65,7 +65,7 @@ async fn two_kinds_of_groups_share_a_store() -> Result<()> {
     ensure!(counter.changes(0, 999)?.len() == 50);
     let pinned = counter.reader()?;
     counter.propose(Vec::new()).await?;
-    ensure!(pinned.get(b"k")? == Some(50_u64.to_be_bytes().to_vec()), "a reader stays where it was made");
+    ensure!(pinned.get(b"k")? == Some(50_u64.to_be_bytes().to_vec()), "a reader is a point-in-time snapshot");
     ensure!(counter.reader()?.applied() > pinned.applied());
     drop(pinned);
 
@@ -73,16 +73,16 @@ async fn two_kinds_of_groups_share_a_store() -> Result<()> {
     counter.shutdown().await;
     drop((register, counter));
     store.close().await;
-    let (_store, register, counter) = both(folder.path()).await?;
+    let (_store, register, counter) = both(dir.path()).await?;
     ensure!(register.reader()?.get(b"k")? == Some(b"=50".to_vec()));
     ensure!(counter.propose(Vec::new()).await?.response == 52_u64.to_be_bytes());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_group_says_so() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let (_store, register, _counter) = both(folder.path()).await?;
+async fn a_stopped_group_rejects_proposals() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (_store, register, _counter) = both(dir.path()).await?;
     register.propose(b"k=1".to_vec()).await?;
     register.shutdown().await;
     ensure!(register.running().is_err());

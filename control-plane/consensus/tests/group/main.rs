@@ -1,4 +1,4 @@
-//! Groups of replicas over real gRPC and a real `RocksDB` each.
+//! Tests of Raft groups over real gRPC, with a real `RocksDB` per replica.
 
 mod common;
 mod disk;

@@ -1,8 +1,8 @@
-//! Replicas that come and go, and what is sent to those that are too far behind.
+//! Membership changes, and snapshots for replicas that are too far behind.
 use std::time::Duration;
 
 use crate::common::{
-    PATIENCE, Replica, agree, cluster, cluster_with, config, eventually, leader, lock, propose,
+    Replica, TIMEOUT, cluster, cluster_with, config, eventually, leader, lock, propose, wait_for_convergence,
 };
 use anyhow::{Result, ensure};
 use revoq_consensus::{Config, Error};
@@ -12,7 +12,7 @@ fn compacting(node: u64) -> Config {
 }
 
 #[tokio::test]
-async fn a_replica_that_is_too_late_for_the_log_gets_a_snapshot() -> Result<()> {
+async fn a_replica_behind_the_purged_log_gets_a_snapshot() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster_with(root.path(), 1, compacting).await?;
     for n in 0..400 {
@@ -33,7 +33,7 @@ async fn a_replica_that_is_too_late_for_the_log_gets_a_snapshot() -> Result<()> 
         ensure!(replica.group.is_initialized());
         replicas.push(replica);
     }
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     for replica in &replicas[1..] {
         ensure!(replica.value("k0")? == Some("=0".to_owned()), "the snapshot has what the log lost");
         let restored = lock(&replica.machine.restored).clone();
@@ -41,19 +41,19 @@ async fn a_replica_that_is_too_late_for_the_log_gets_a_snapshot() -> Result<()> 
         let published = lock(&replica.machine.published).len();
         ensure!(published < 100, "{published} events were published after the snapshot");
     }
-    // What came by snapshot survives a restart, and the group goes on without the first.
+    // The state from the snapshot survives a restart, and the group continues without the first replica.
     let restarted = replicas.remove(2).kill().await.start().await?;
     replicas.push(restarted);
     let first = replicas.remove(0).kill().await;
     propose(&replicas[1], "more=1").await?;
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     replicas.push(first.start().await?);
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn a_replica_with_an_empty_disk_is_restored_while_changes_go_on() -> Result<()> {
+async fn a_replica_with_an_empty_disk_is_restored_under_load() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster_with(root.path(), 3, compacting).await?;
     for n in 0..200 {
@@ -64,7 +64,7 @@ async fn a_replica_with_an_empty_disk_is_restored_while_changes_go_on() -> Resul
     let node = gone.config.node;
     propose(&replicas[0], "gone=1").await?;
     replicas[0].run(move |group| async move { group.remove_replica(node).await }).await?;
-    std::fs::remove_dir_all(&gone.folder)?;
+    std::fs::remove_dir_all(&gone.dir)?;
 
     let back = gone.start().await?;
     let address = back.address.clone();
@@ -79,7 +79,7 @@ async fn a_replica_with_an_empty_disk_is_restored_while_changes_go_on() -> Resul
     added?;
     proposed?;
     replicas.push(back);
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     ensure!(replicas[2].value("k7")? == Some("=7".to_owned()));
     ensure!(replicas[2].value("busy99")? == Some("=99".to_owned()));
     Ok(())
@@ -93,7 +93,7 @@ async fn a_removed_replica_no_longer_counts() -> Result<()> {
     let at = leader(&replicas).await?;
     let gone = replicas.remove(at);
     let node = gone.node;
-    // The leader itself, asked through another.
+    // Remove the leader itself, through another replica.
     replicas[0].run(move |group| async move { group.remove_replica(node).await }).await?;
     let _dead = gone.kill().await;
     propose(&replicas[1], "k=2").await?;
@@ -102,7 +102,7 @@ async fn a_removed_replica_no_longer_counts() -> Result<()> {
         Ok(replicas.iter().all(|r| r.group.status().members.len() == 2))
     })
     .await?;
-    // One more: the last is a quorum of its own.
+    // Remove one more. The last replica is a quorum by itself.
     let at = leader(&replicas).await?;
     let node = replicas[1 - at].node;
     replicas[at].run(move |group| async move { group.remove_replica(node).await }).await?;
@@ -117,7 +117,7 @@ async fn a_removed_replica_no_longer_counts() -> Result<()> {
 }
 
 #[tokio::test]
-async fn compaction_lets_the_log_go_and_a_restart_still_works() -> Result<()> {
+async fn a_restart_works_after_the_log_is_purged() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster_with(root.path(), 1, compacting).await?;
     for n in 0..300 {
@@ -136,27 +136,27 @@ async fn compaction_lets_the_log_go_and_a_restart_still_works() -> Result<()> {
 }
 
 #[tokio::test]
-async fn who_takes_the_address_of_another_does_not_answer_for_it() -> Result<()> {
+async fn a_replica_that_reuses_an_address_rejects_requests_for_its_predecessor() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 3).await?;
     propose(&replicas[0], "before=1").await?;
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     let at = leader(&replicas).await?;
     let replaced = replicas.remove((at + 1) % 3).kill().await;
     let node = replaced.config.node;
-    // The others still count the one that is gone, at this address.
+    // The others still list the old replica at this address.
     let fresh = Replica::start(config(4), &root.path().join("4"), Some(&replaced.address)).await?;
     for n in 0..50 {
         propose(&replicas[n % 2], &format!("k{n}={n}")).await?;
     }
     ensure!(replicas.iter().all(|replica| replica.group.running().is_ok()), "one has stopped");
-    ensure!(!fresh.group.is_initialized(), "it took what was meant for the other");
-    // Without it there is no majority: it must not make one.
-    let other = (0..2).find(|n| !replicas[*n].leads()).unwrap_or(0);
+    ensure!(!fresh.group.is_initialized(), "it accepted entries addressed to its predecessor");
+    // Stop another member. The new replica must not complete a majority.
+    let other = (0..2).find(|n| !replicas[*n].is_leader()).unwrap_or(0);
     let gone = replicas.remove(other).kill().await;
     let alone = replicas[0].propose("alone=1").await;
     ensure!(matches!(alone, Err(Error::NoLeader | Error::Unknown(_))), "{alone:?}");
-    ensure!(!fresh.group.is_initialized(), "it took what was meant for the other");
+    ensure!(!fresh.group.is_initialized(), "it accepted entries addressed to its predecessor");
     replicas.push(gone.start().await?);
     leader(&replicas).await?;
 
@@ -164,24 +164,24 @@ async fn who_takes_the_address_of_another_does_not_answer_for_it() -> Result<()>
     let address = fresh.address.clone();
     replicas[0].run(move |group| async move { group.add_replica(4, &address).await }).await?;
     replicas.push(fresh);
-    agree(&replicas).await
+    wait_for_convergence(&replicas).await
 }
 
 #[tokio::test]
-async fn a_replica_whose_task_panics_ends() -> Result<()> {
+async fn a_replica_whose_task_panics_stops() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 3).await?;
     propose(&replicas[0], "before=1").await?;
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     let at = leader(&replicas).await?;
-    let forgetful = replicas.remove((at + 1) % 3).kill().await;
-    let leads = replicas.iter().position(Replica::leads).unwrap_or(0);
-    // One that has forgotten its log under its own number is what openraft takes for a fault in the program.
+    let wiped = replicas.remove((at + 1) % 3).kill().await;
+    let is_leader = replicas.iter().position(Replica::is_leader).unwrap_or(0);
+    // openraft panics if a replica keeps its node id but loses its log.
     let empty = root.path().join("empty");
-    let _forgetful = Replica::start(forgetful.config, &empty, Some(&forgetful.address)).await?;
-    let stopped = replicas[leads].run(|group| async move { group.stopped().await });
-    let reason = tokio::time::timeout(PATIENCE, stopped).await?;
+    let _wiped = Replica::start(wiped.config, &empty, Some(&wiped.address)).await?;
+    let stopped = replicas[is_leader].run(|group| async move { group.stopped().await });
+    let reason = tokio::time::timeout(TIMEOUT, stopped).await?;
     ensure!(matches!(reason, Error::Stopped(_)), "{reason:?}");
-    ensure!(replicas[leads].group.running() == Err(reason), "it says that it runs");
+    ensure!(replicas[is_leader].group.running() == Err(reason), "it says that it runs");
     Ok(())
 }

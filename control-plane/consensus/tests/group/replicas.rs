@@ -1,13 +1,15 @@
-//! Three replicas over real gRPC and a real RocksDB each.
+//! Replication, reads, failover and restarts.
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crate::common::{PATIENCE, Replica, agree, cluster, config, eventually, leader, lock, propose};
+use crate::common::{
+    Replica, TIMEOUT, cluster, config, eventually, leader, lock, propose, wait_for_convergence,
+};
 use anyhow::{Context as _, Result, ensure};
 use revoq_consensus::{COMMAND_SIZE_MAX, Error};
 
 #[tokio::test]
-async fn any_replica_takes_commands_and_all_come_to_the_same_state() -> Result<()> {
+async fn any_replica_accepts_commands_and_all_converge() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 3).await?;
     leader(&replicas).await?;
@@ -21,7 +23,7 @@ async fn any_replica_takes_commands_and_all_come_to_the_same_state() -> Result<(
             last = done.index;
         }
     }
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     for replica in &replicas {
         ensure!(replica.value("k2")? == Some("=19".to_owned()));
         let published = lock(&replica.machine.published).clone();
@@ -32,7 +34,7 @@ async fn any_replica_takes_commands_and_all_come_to_the_same_state() -> Result<(
 }
 
 #[tokio::test]
-async fn commands_at_once_share_batches_and_lose_nothing() -> Result<()> {
+async fn concurrent_commands_are_all_committed() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 3).await?;
     let at = leader(&replicas).await?;
@@ -44,13 +46,13 @@ async fn commands_at_once_share_batches_and_lose_nothing() -> Result<()> {
     indices.sort_unstable();
     indices.dedup();
     ensure!(indices.len() == 400, "each command has an index of its own");
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     ensure!(lock(&replicas[0].machine.published).len() == 400);
     Ok(())
 }
 
 #[tokio::test]
-async fn what_is_submitted_in_order_stands_in_order() -> Result<()> {
+async fn submitted_commands_keep_their_order() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 3).await?;
     let at = leader(&replicas).await?;
@@ -60,7 +62,7 @@ async fn what_is_submitted_in_order_stands_in_order() -> Result<()> {
             outcomes.push(group.submit(format!("k={n}").into()).await?);
         }
         let mut done = Vec::new();
-        // The last one first: nobody needs to wait for an outcome so that the next one comes.
+        // Await in reverse order, to show that progress does not depend on awaiting earlier outcomes.
         for outcome in outcomes.into_iter().rev() {
             done.push(outcome.await?);
         }
@@ -81,7 +83,7 @@ async fn what_is_submitted_in_order_stands_in_order() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_is_submitted_without_a_quorum_is_not_promised() -> Result<()> {
+async fn a_command_submitted_without_a_quorum_is_not_falsely_acknowledged() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 3).await?;
     let at = leader(&replicas).await?;
@@ -90,24 +92,24 @@ async fn what_is_submitted_without_a_quorum_is_not_promised() -> Result<()> {
     for replica in replicas {
         dead.push(replica.kill().await);
     }
-    // It still leads for a moment, and takes what it cannot commit.
+    // The replica remains the leader for a moment, and accepts a command that it cannot commit.
     let submitted = last.run(|group| async move { group.submit("k=1".into()).await }).await?;
     let mut replicas = vec![last];
     for replica in dead {
         replicas.push(replica.start().await?);
     }
     propose(&replicas[1], "after=1").await?;
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     let written = replicas[0].value("k")?;
     match submitted.await {
-        Ok(_) => ensure!(written.is_some(), "it was promised"),
+        Ok(_) => ensure!(written.is_some(), "it was acknowledged"),
         Err(error) => ensure!(matches!(error, Error::Unknown(_)), "{error:?}"),
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_dead_leader_is_replaced_and_comes_back() -> Result<()> {
+async fn a_dead_leader_is_replaced_and_rejoins() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 3).await?;
     for n in 0..30 {
@@ -122,19 +124,19 @@ async fn a_dead_leader_is_replaced_and_comes_back() -> Result<()> {
     ensure!(replicas[1].value("before")? == Some("=29".to_owned()));
     replicas.push(dead.start().await?);
     leader(&replicas).await?;
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     ensure!(replicas[2].value("after")? == Some("=1".to_owned()));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_restart_of_all_keeps_all() -> Result<()> {
+async fn restarting_all_replicas_loses_nothing() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 3).await?;
     for n in 0..50 {
         propose(&replicas[0], &format!("k{n}={n}")).await?;
     }
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     let applied = replicas[0].group.status().applied;
     let changes = replicas[0].group.changes(0, usize::MAX)?;
     let mut dead = Vec::new();
@@ -145,12 +147,15 @@ async fn a_restart_of_all_keeps_all() -> Result<()> {
     for replica in dead {
         let replica = replica.start().await?;
         ensure!(replica.group.is_initialized());
-        ensure!(*lock(&replica.machine.restored) == [applied], "told once where it stands");
+        ensure!(
+            *lock(&replica.machine.restored) == [applied],
+            "`restored` is called once with the applied index"
+        );
         ensure!(lock(&replica.machine.published).is_empty(), "nothing is published twice");
         replicas.push(replica);
     }
     leader(&replicas).await?;
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     ensure!(replicas[1].group.changes(0, usize::MAX)? == changes);
     ensure!(replicas[2].value("k49")? == Some("=49".to_owned()));
     propose(&replicas[2], "k50=50").await?;
@@ -158,7 +163,7 @@ async fn a_restart_of_all_keeps_all() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_read_on_a_follower_sees_what_was_answered_elsewhere() -> Result<()> {
+async fn follower_reads_are_linearizable() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 3).await?;
     let at = leader(&replicas).await?;
@@ -180,9 +185,9 @@ async fn a_read_on_a_follower_sees_what_was_answered_elsewhere() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_orderly_end_hands_leadership_over() -> Result<()> {
+async fn a_graceful_shutdown_transfers_leadership() -> Result<()> {
     let root = tempfile::tempdir()?;
-    // With these timeouts an election by itself would take longer than the test waits.
+    // With these timeouts, an ordinary election would take longer than the test waits.
     let slow = |node| {
         let (min, max) = (Duration::from_secs(25), Duration::from_secs(30));
         revoq_consensus::Config { election_min: min, election_max: max, ..config(node) }
@@ -197,7 +202,7 @@ async fn an_orderly_end_hands_leadership_over() -> Result<()> {
 }
 
 #[tokio::test]
-async fn without_a_quorum_nothing_is_promised() -> Result<()> {
+async fn without_a_quorum_nothing_is_acknowledged() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 3).await?;
     let at = leader(&replicas).await?;
@@ -209,7 +214,7 @@ async fn without_a_quorum_nothing_is_promised() -> Result<()> {
     }
     let proof = last.run(|group| async move { group.prove_leadership().await }).await;
     ensure!(matches!(proof, Err(Error::NoLeader | Error::NotLeader { .. })), "{proof:?}");
-    eventually("the leader gives in", async || match last.propose("k=2").await {
+    eventually("the leader steps down", async || match last.propose("k=2").await {
         Err(Error::NoLeader) => Ok(true),
         Err(Error::Unknown(_)) => Ok(false),
         other => anyhow::bail!("{other:?}"),
@@ -220,21 +225,21 @@ async fn without_a_quorum_nothing_is_promised() -> Result<()> {
         replicas.push(replica.start().await?);
     }
     propose(&replicas[1], "k=3").await?;
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     ensure!(replicas[2].value("k")? == Some("=3".to_owned()));
     Ok(())
 }
 
 #[tokio::test]
-async fn a_crash_takes_unflushed_state_and_the_log_brings_it_back() -> Result<()> {
+async fn unflushed_state_is_replayed_from_the_log_after_a_crash() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 1).await?;
     for n in 0..40 {
         propose(&replicas[0], &format!("k{n}={n}")).await?;
     }
-    agree(&replicas).await?;
+    wait_for_convergence(&replicas).await?;
     let expected = replicas[0].group.status();
-    // The files as they would be found had the process died now: the state was never flushed.
+    // Copy the files as a crash would leave them now, with the state never flushed.
     let copy = root.path().join("copy");
     copy_files(&root.path().join("1/rocksdb"), &copy.join("rocksdb"))?;
     std::fs::copy(root.path().join("1/durable"), copy.join("durable"))?;
@@ -249,7 +254,7 @@ async fn a_crash_takes_unflushed_state_and_the_log_brings_it_back() -> Result<()
 }
 
 #[tokio::test]
-async fn a_command_beyond_the_limit_is_refused() -> Result<()> {
+async fn an_oversized_command_is_rejected() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 1).await?;
     let (limit, actual) = (COMMAND_SIZE_MAX as u64, COMMAND_SIZE_MAX as u64 + 1);
@@ -261,7 +266,7 @@ async fn a_command_beyond_the_limit_is_refused() -> Result<()> {
     let late = replicas[0].group.wait_applied(u64::MAX, Duration::from_millis(20)).await;
     ensure!(matches!(late, Err(Error::Late { .. })), "{late:?}");
     let applied = replicas[0].group.status().applied;
-    replicas[0].group.wait_applied(applied, PATIENCE).await.context("already there")?;
+    replicas[0].group.wait_applied(applied, TIMEOUT).await.context("already there")?;
     Ok(())
 }
 

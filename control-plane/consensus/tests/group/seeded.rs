@@ -1,17 +1,17 @@
-//! A group that begins with rows goes on behind them, and its replicas get them.
+//! A seeded group continues its log after the initial state, and replicates that state to new members.
 use anyhow::{Result, ensure};
 use revoq_consensus::{Beginning, Error, Store};
 use revoq_rows::{Reader as _, Write};
 
-use crate::common::{PATIENCE, Replica, config, eventually};
+use crate::common::{Replica, TIMEOUT, config, eventually};
 
 const INDEX: u64 = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_begins_with_the_rows_that_it_is_given() -> Result<()> {
+async fn a_seeded_group_starts_with_the_given_rows() -> Result<()> {
     let root = tempfile::tempdir()?;
-    let folder = root.path().join("1");
-    let store = Store::open(&folder)?;
+    let dir = root.path().join("1");
+    let store = Store::open(&dir)?;
     let row = |key: &str, value: &str| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
     let rows = [row("kept", "=1"), row("lost", "=2")].map(Ok::<_, Error>);
     let begin = |reader: &revoq_consensus::StateReader| {
@@ -22,10 +22,10 @@ async fn a_group_begins_with_the_rows_that_it_is_given() -> Result<()> {
     store.seed(config(1).group, rows, begin).await?;
     store.close().await;
 
-    let mut first = Replica::start(config(1), &folder, None).await?;
+    let mut first = Replica::start(config(1), &dir, None).await?;
     for _ in 0..2 {
         ensure!(first.group.is_initialized(), "it has a group");
-        eventually("it leads", async || Ok(first.leads())).await?;
+        eventually("it leads", async || Ok(first.is_leader())).await?;
         ensure!(first.propose("new=3").await?.index > INDEX, "its log goes on");
         ensure!(first.value("kept")?.as_deref() == Some("=1") && first.value("lost")?.is_none(), "its rows");
         ensure!(matches!(first.group.changes(INDEX - 1, 1), Err(Error::Compacted { .. })), "none before it");
@@ -33,10 +33,10 @@ async fn a_group_begins_with_the_rows_that_it_is_given() -> Result<()> {
     }
     let second = Replica::start(config(2), &root.path().join("2"), None).await?;
     let address = second.address.clone();
-    eventually("it leads", async || Ok(first.leads())).await?;
+    eventually("it leads", async || Ok(first.is_leader())).await?;
     first.run(|group| async move { group.add_replica(2, &address).await }).await?;
     let last = first.propose("new=4").await?.index;
-    second.run(|group| async move { group.wait_applied(last, PATIENCE).await }).await?;
+    second.run(|group| async move { group.wait_applied(last, TIMEOUT).await }).await?;
     ensure!(second.value("kept")?.as_deref() == Some("=1"), "the other one has the rows too");
     ensure!(second.group.status().digest == first.group.status().digest, "the states are the same");
     Ok(())

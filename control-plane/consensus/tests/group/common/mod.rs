@@ -1,4 +1,5 @@
-//! Replicas in one process: each with its own runtime, store and loopback port, so that one can die alone.
+//! In-process replicas. Each has its own runtime, store and loopback port, so that it can be killed
+//! independently.
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,19 +15,19 @@ use tokio::runtime::Runtime;
 use tonic::transport::server::TcpIncoming;
 use tonic::transport::{Channel, Endpoint, Server};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Keeps the last value of each key. Commands are `key=value`; the response is the value before.
+/// A key-value machine. Commands have the form `key=value`, and the response is the previous value.
 #[derive(Default)]
-pub(crate) struct Register {
+pub(crate) struct KvMachine {
     pub(crate) published: Mutex<Vec<(u64, Vec<u8>)>>,
     pub(crate) restored: Mutex<Vec<u64>>,
     pub(crate) applied: AtomicUsize,
-    /// From now on it writes what the others do not.
+    /// When set, the machine writes different values from the other replicas.
     pub(crate) wrong: AtomicBool,
 }
 
-impl Machine for Register {
+impl Machine for KvMachine {
     type Event = Vec<u8>;
 
     fn apply(&self, reader: &dyn Reader, _: u64, command: &Bytes) -> Result<Applied<Vec<u8>>, ReadError> {
@@ -72,7 +73,7 @@ impl Dial for Plaintext {
     }
 }
 
-/// Settings that make tests quick.
+/// Returns a configuration with short timeouts.
 pub(crate) fn config(node: u64) -> Config {
     Config {
         heartbeat: Duration::from_millis(60),
@@ -83,7 +84,7 @@ pub(crate) fn config(node: u64) -> Config {
     }
 }
 
-/// What stands for a process: when it is dropped its tasks are, wherever they are.
+/// A simulated process. Dropping it aborts all its tasks.
 struct Process(Option<Runtime>);
 
 impl Process {
@@ -102,35 +103,36 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // A runtime must not be waited for where it could be the one that waits.
+        // Shut the runtime down on another thread, because blocking on it from an async context is not
+        // allowed.
         let runtime = self.0.take();
-        let ending = std::thread::spawn(move || runtime.map(|runtime| runtime.shutdown_timeout(PATIENCE)));
+        let ending = std::thread::spawn(move || runtime.map(|runtime| runtime.shutdown_timeout(TIMEOUT)));
         assert!(ending.join().is_ok(), "the tasks end");
     }
 }
 
-/// A replica that runs.
+/// A running replica.
 pub(crate) struct Replica {
-    /// First, so that everything else is idle when it is dropped.
+    /// Declared first, so that its tasks have stopped before the other fields are dropped.
     process: Process,
     pub(crate) node: u64,
     pub(crate) address: String,
-    pub(crate) group: Group<Register>,
-    pub(crate) machine: Arc<Register>,
+    pub(crate) group: Group<KvMachine>,
+    pub(crate) machine: Arc<KvMachine>,
     pub(crate) config: Config,
-    folder: PathBuf,
+    dir: PathBuf,
     store: Store,
 }
 
 impl Replica {
-    /// Starts with what `folder` holds, at `address` or at a port of its own.
-    pub(crate) async fn start(config: Config, folder: &Path, address: Option<&str>) -> Result<Self> {
+    /// Starts a replica from `dir`, listening on `address` or on an ephemeral port.
+    pub(crate) async fn start(config: Config, dir: &Path, address: Option<&str>) -> Result<Self> {
         let process = Process::start()?;
         let listener = listen(address).await?;
         let address = listener.local_addr()?.to_string();
         let listener = listener.into_std()?;
-        let store = Store::open(folder)?;
-        let machine = Arc::new(Register::default());
+        let store = Store::open(dir)?;
+        let machine = Arc::new(KvMachine::default());
         let starting = {
             let (config, store, machine) = (config.clone(), store.clone(), Arc::clone(&machine));
             process.spawn(async move {
@@ -145,20 +147,11 @@ impl Replica {
             })
         };
         let group = starting.await??;
-        Ok(Self {
-            node: config.node,
-            address,
-            group,
-            machine,
-            config,
-            folder: folder.to_owned(),
-            store,
-            process,
-        })
+        Ok(Self { node: config.node, address, group, machine, config, dir: dir.to_owned(), store, process })
     }
 
-    /// Runs `work` where the replica runs.
-    pub(crate) async fn run<T, F>(&self, work: impl FnOnce(Group<Register>) -> F) -> T
+    /// Runs `work` on the replica's runtime.
+    pub(crate) async fn run<T, F>(&self, work: impl FnOnce(Group<KvMachine>) -> F) -> T
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -171,7 +164,7 @@ impl Replica {
         self.run(|group| async move { group.propose(command).await }).await
     }
 
-    /// Proposes without waiting.
+    /// Proposes a command in the background.
     pub(crate) fn propose_later(&self, command: String) -> tokio::task::JoinHandle<Result<Proposed, Error>> {
         let group = self.group.clone();
         self.process.spawn(async move { group.propose(command.into_bytes()).await })
@@ -182,47 +175,47 @@ impl Replica {
         Ok(row.map(|row| String::from_utf8_lossy(&row).into_owned()))
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.group.leadership().borrow().is_leader
     }
 
-    /// As if the process had died: nothing is handed over, nothing is finished.
-    pub(crate) async fn kill(self) -> Dead {
-        let Self { address, group, config, folder, store, process, .. } = self;
+    /// Simulates a crash: there is no leadership transfer, and no pending work is finished.
+    pub(crate) async fn kill(self) -> StoppedReplica {
+        let Self { address, group, config, dir, store, process, .. } = self;
         drop(process);
         drop(group);
         store.close().await;
-        Dead { config, folder, address }
+        StoppedReplica { config, dir, address }
     }
 
-    /// An orderly end.
-    pub(crate) async fn stop(self) -> Dead {
+    /// Shuts the replica down gracefully.
+    pub(crate) async fn stop(self) -> StoppedReplica {
         self.run(|group| async move { group.shutdown().await }).await;
         self.kill().await
     }
 }
 
-/// A replica that does not run.
-pub(crate) struct Dead {
+/// A stopped replica that can be restarted.
+pub(crate) struct StoppedReplica {
     pub(crate) config: Config,
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     pub(crate) address: String,
 }
 
-impl Dead {
+impl StoppedReplica {
     pub(crate) async fn start(self) -> Result<Replica> {
-        Replica::start(self.config, &self.folder, Some(&self.address)).await
+        Replica::start(self.config, &self.dir, Some(&self.address)).await
     }
 }
 
 async fn listen(address: Option<&str>) -> Result<TcpListener> {
     let Some(address) = address else { return Ok(TcpListener::bind("127.0.0.1:0").await?) };
-    // The port is free as soon as the dead replica's tasks are gone.
+    // The port becomes free once the stopped replica's tasks have exited.
     eventually("the port is free again", async || Ok(TcpListener::bind(address).await.is_ok())).await?;
     Ok(TcpListener::bind(address).await?)
 }
 
-/// Waits until `holds` does.
+/// Polls until `holds` returns true.
 pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let wait = async {
         while !holds().await? {
@@ -230,13 +223,13 @@ pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> Resul
         }
         anyhow::Ok(())
     };
-    match tokio::time::timeout(PATIENCE, wait).await {
+    match tokio::time::timeout(TIMEOUT, wait).await {
         Ok(done) => done.with_context(|| what.to_owned()),
-        Err(_) => bail!("not within {PATIENCE:?}: {what}"),
+        Err(_) => bail!("not within {TIMEOUT:?}: {what}"),
     }
 }
 
-/// A group of `size` replicas in folders of `root`.
+/// Starts a group of `size` replicas in subdirectories of `root`.
 pub(crate) async fn cluster(root: &Path, size: u64) -> Result<Vec<Replica>> {
     cluster_with(root, size, config).await
 }
@@ -260,11 +253,11 @@ pub(crate) async fn cluster_with(
     Ok(replicas)
 }
 
-/// The position of the one that leads, once all of them agree.
+/// Waits until all replicas agree on a leader, and returns its position in `replicas`.
 pub(crate) async fn leader(replicas: &[Replica]) -> Result<usize> {
     let mut found = 0;
-    eventually("one leads and all know it", async || {
-        let Some(position) = replicas.iter().position(Replica::leads) else { return Ok(false) };
+    eventually("all replicas agree on a leader", async || {
+        let Some(position) = replicas.iter().position(Replica::is_leader) else { return Ok(false) };
         found = position;
         let node = Some(replicas[position].node);
         Ok(replicas.iter().all(|r| r.group.leadership().borrow().leader == node))
@@ -273,7 +266,7 @@ pub(crate) async fn leader(replicas: &[Replica]) -> Result<usize> {
     Ok(found)
 }
 
-/// Proposes until a leader takes it; fails if it may have happened without an answer.
+/// Retries a proposal until a leader accepts it. Fails if the outcome is unknown.
 pub(crate) async fn propose(replica: &Replica, command: &str) -> Result<Proposed> {
     let mut answer = None;
     eventually("the command is taken", async || match replica.propose(command).await {
@@ -288,8 +281,8 @@ pub(crate) async fn propose(replica: &Replica, command: &str) -> Result<Proposed
     answer.context("taken")
 }
 
-/// Waits until all have applied the same, and checks that it is the same.
-pub(crate) async fn agree(replicas: &[Replica]) -> Result<()> {
+/// Waits until all replicas have applied the whole log, and checks that their digests match.
+pub(crate) async fn wait_for_convergence(replicas: &[Replica]) -> Result<()> {
     eventually("all have applied everything", async || {
         let last = replicas.iter().map(|r| r.group.status().last_log).max();
         Ok(replicas.iter().all(|r| Some(r.group.status().applied) == last))

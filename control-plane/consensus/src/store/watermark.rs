@@ -1,0 +1,168 @@
+//! The durability watermark: a file outside RocksDB that records what RocksDB's files must contain.
+//!
+//! A truncated write-ahead log looks the same as one whose last writes never reached the disk, which is
+//! normal after a crash. Only a record outside the log can tell them apart. The watermark is written after
+//! each fdatasync of the log and is synced later, so it never claims more than the log holds: killing the
+//! process leaves it intact, and a power loss can only make it older. The same applies to the manifest, which
+//! lists all other files.
+use std::fs::{File, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+
+/// Two slots are written alternately, so a torn write leaves the other one intact.
+const SLOTS: u64 = 2;
+/// The distance between the slots, chosen so that one device write cannot tear both.
+const SLOT_BYTES: u64 = 4096;
+const MAGIC: &[u8; 8] = b"revoqwal";
+const RECORD_BYTES: usize = 40;
+
+/// A point up to which the store is known to have been durable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DurablePoint {
+    /// The number of durable writes.
+    pub(super) writes: u64,
+    pub(super) manifest: Manifest,
+}
+
+/// The number and size in bytes of a RocksDB manifest. A manifest only grows, until one with a higher number
+/// replaces it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Manifest {
+    number: u64,
+    size: u64,
+}
+
+impl Manifest {
+    /// Returns the manifest that the database in `db_dir` currently uses.
+    pub(super) fn in_use(db_dir: &Path) -> io::Result<Self> {
+        let name = std::fs::read_to_string(db_dir.join("CURRENT"))?;
+        let name = name.trim_end();
+        let number = name.strip_prefix("MANIFEST-").and_then(|number| number.parse().ok());
+        let number =
+            number.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "CURRENT names no manifest"))?;
+        Ok(Self { number, size: std::fs::metadata(db_dir.join(name))?.len() })
+    }
+}
+
+/// The open watermark file.
+pub(super) struct Watermark {
+    file: File,
+    /// The last record written, and the slot for the next one.
+    state: Mutex<(DurablePoint, u64)>,
+    /// Whether a record has been written since the last sync.
+    unsynced: AtomicBool,
+}
+
+impl Watermark {
+    /// Reads the newest valid record from the file at `path`, or returns `None` if the file does not exist.
+    pub(super) fn read(path: &Path) -> io::Result<Option<DurablePoint>> {
+        let file = match File::open(path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let points = (0..SLOTS).filter_map(|slot| read_slot(&file, slot));
+        let unreadable = || io::Error::new(ErrorKind::InvalidData, "no record in it is whole");
+        points.max().map(Some).ok_or_else(unreadable)
+    }
+
+    /// Atomically and durably replaces the file with one that holds `point`.
+    pub(super) fn create(path: &Path, point: DurablePoint) -> io::Result<Self> {
+        let temporary = path.with_extension("new");
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&temporary)?;
+        let mut content = vec![0; usize::try_from(SLOTS * SLOT_BYTES).map_err(io::Error::other)?];
+        content[..RECORD_BYTES].copy_from_slice(&record(point));
+        file.write_all(&content)?;
+        file.sync_all()?;
+        std::fs::rename(&temporary, path)?;
+        File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
+        Ok(Self { file, state: Mutex::new((point, 1)), unsynced: AtomicBool::new(false) })
+    }
+
+    /// Records that `writes` writes are durable. The record survives a process exit, but not yet a power
+    /// loss.
+    pub(super) fn record_writes(&self, writes: u64) -> io::Result<()> {
+        self.update(|point| point.writes = writes)
+    }
+
+    /// Records `manifest`, which must be on disk.
+    pub(super) fn record_manifest(&self, manifest: Manifest) -> io::Result<()> {
+        self.update(|point| point.manifest = manifest)
+    }
+
+    fn update(&self, change: impl FnOnce(&mut DurablePoint)) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let (mut point, slot) = *state;
+        change(&mut point);
+        if point == state.0 {
+            return Ok(());
+        }
+        self.file.write_all_at(&record(point), slot * SLOT_BYTES)?;
+        *state = (point, (slot + 1) % SLOTS);
+        self.unsynced.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Syncs the file, so that the last record also survives a power loss.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        if self.unsynced.swap(false, Ordering::AcqRel) { self.file.sync_data() } else { Ok(()) }
+    }
+}
+
+fn record(point: DurablePoint) -> [u8; RECORD_BYTES] {
+    let mut record = [0; RECORD_BYTES];
+    record[..8].copy_from_slice(MAGIC);
+    record[8..16].copy_from_slice(&point.writes.to_be_bytes());
+    record[16..24].copy_from_slice(&point.manifest.number.to_be_bytes());
+    record[24..32].copy_from_slice(&point.manifest.size.to_be_bytes());
+    let checksum = Sha256::digest(&record[..32]);
+    record[32..].copy_from_slice(&checksum[..8]);
+    record
+}
+
+fn read_slot(file: &File, slot: u64) -> Option<DurablePoint> {
+    let mut found = [0; RECORD_BYTES];
+    file.read_exact_at(&mut found, slot * SLOT_BYTES).ok()?;
+    let number = |at: usize| found[at..at + 8].try_into().ok().map(u64::from_be_bytes);
+    let manifest = Manifest { number: number(16)?, size: number(24)? };
+    let point = DurablePoint { writes: number(8)?, manifest };
+    (found == record(point)).then_some(point)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_valid_record_is_used() {
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let path = dir.path().join("durable");
+        assert_eq!(Watermark::read(&path).expect("absent"), None);
+        let manifest = Manifest { number: 4, size: 100 };
+        let point = |writes| DurablePoint { writes, manifest };
+        let watermark = Watermark::create(&path, point(7)).expect("created");
+        let read = || Watermark::read(&path).expect("whole");
+        assert_eq!(read(), Some(point(7)));
+        watermark.record_writes(8).expect("written");
+        assert_eq!(read(), Some(point(8)));
+        watermark.record_writes(9).expect("written");
+        let manifest = Manifest { size: 120, ..manifest };
+        watermark.record_manifest(manifest).expect("written");
+        watermark.sync().expect("synced");
+        assert_eq!(read(), Some(DurablePoint { writes: 9, manifest }));
+        // Tear the last record. The previous one remains.
+        watermark.file.write_all_at(b"??", SLOT_BYTES + 12).expect("written");
+        assert_eq!(read(), Some(point(9)));
+        watermark.file.write_all_at(b"?", 0).expect("written");
+        assert_eq!(Watermark::read(&path).expect_err("none is whole").kind(), ErrorKind::InvalidData);
+        assert_eq!(
+            Watermark::create(&path, point(3)).and_then(|_| Watermark::read(&path)).expect("recreated"),
+            Some(point(3))
+        );
+    }
+}
