@@ -40,6 +40,7 @@ tenant_field!(
     => |request| request.selector.as_mut()?.tenant_mut()
 );
 tenant_field!(
+    AcceptClockRequest,
     ClusterStatusRequest, CreateJoinTokenRequest, CreateTenantRequest, DrainNodeRequest, FenceRequest,
     ListAdministratorsRequest, ListRefusalsRequest, ListSettingsRequest, ListTenantsRequest, RebalanceRequest,
     RehearseSettingRequest, RemoveAdministratorRequest, RemoveNodeRequest, ReplayRequest, ResizeRequest,

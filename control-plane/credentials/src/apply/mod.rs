@@ -114,84 +114,71 @@ fn perform(transaction: &mut Transaction<'_>, command: &Command) -> Result<Done,
     Ok(done)
 }
 
-fn carry_out(transaction: &mut Transaction<'_>, operation: &Operation) -> Result<Done, Error> {
+fn carry_out(txn: &mut Transaction<'_>, operation: &Operation) -> Result<Done, Error> {
+    use Operation::*;
     match operation {
-        Operation::Initialize { cluster, node, administrator, ticket_keys } => {
-            nodes::initialize(transaction, cluster, node, administrator, ticket_keys)
+        Initialize { cluster, node, administrator, ticket_keys } => {
+            nodes::initialize(txn, cluster, node, administrator, ticket_keys)
         }
-        Operation::CreateTenant { name } => tenants::create_tenant(transaction, name),
-        Operation::CreateAuthority { authority } => tenants::create_authority(transaction, authority),
-        Operation::CreateDevice { tenant, name, labels } => {
-            tenants::create_device(transaction, tenant, name, labels)
+        CreateTenant { name } => tenants::create_tenant(txn, name),
+        CreateAuthority { authority } => tenants::create_authority(txn, authority),
+        CreateDevice { tenant, name, labels } => tenants::create_device(txn, tenant, name, labels),
+        AddCertificate { certificate } => certificates::add(txn, certificate),
+        Transition { selector, transition, comment } => {
+            transitions::change(txn, selector, *transition, comment)
         }
-        Operation::AddCertificate { certificate } => certificates::add(transaction, certificate),
-        Operation::Transition { selector, transition, comment } => {
-            transitions::change(transaction, selector, *transition, comment)
+        SetSetting { key, value, before } => settings::set(txn, key, value.as_deref(), before.as_deref()),
+        WithholdPayloads { before } => settings::withhold_payloads(txn, before.as_deref()),
+        RecordUsage { used, time } => usage::record(txn, used, *time),
+        CreateJoinToken { token } => nodes::create_token(txn, token),
+        JoinNode { token, node } => nodes::join(txn, token, node),
+        RemoveNode { node } => nodes::remove(txn, *node),
+        AddAdministrator { administrator } => administrators::add(txn, administrator),
+        RemoveAdministrator { name } => administrators::remove(txn, name),
+        AddAdministratorWithin { administrator } => administrators::add_within(txn, administrator),
+        RemoveAdministratorWithin { tenant, name } => {
+            administrators::remove_within(txn, tenant.as_ref(), name)
         }
-        Operation::SetSetting { key, value, before } => {
-            settings::set(transaction, key, value.as_deref(), before.as_deref())
-        }
-        Operation::WithholdPayloads { before } => settings::withhold_payloads(transaction, before.as_deref()),
-        Operation::RecordUsage { used, time } => usage::record(transaction, used, *time),
-        Operation::CreateJoinToken { token } => nodes::create_token(transaction, token),
-        Operation::JoinNode { token, node } => nodes::join(transaction, token, node),
-        Operation::RemoveNode { node } => nodes::remove(transaction, *node),
-        Operation::AddAdministrator { administrator } => administrators::add(transaction, administrator),
-        Operation::RemoveAdministrator { name } => administrators::remove(transaction, name),
-        Operation::AddAdministratorWithin { administrator } => {
-            administrators::add_within(transaction, administrator)
-        }
-        Operation::RemoveAdministratorWithin { tenant, name } => {
-            administrators::remove_within(transaction, tenant.as_ref(), name)
-        }
-        Operation::RotateTicketKeys { keys } => settings::rotate_ticket_keys(transaction, keys),
-        Operation::RecordRefusal { subject, code, detail, .. } => {
+        RotateTicketKeys { keys } => settings::rotate_ticket_keys(txn, keys),
+        RecordRefusal { subject, code, detail, .. } => {
             let (subject, outcome, detail) = (subject.clone(), code.clone(), detail.clone());
-            transaction.entries.push(Draft { subject, outcome, detail, ..Draft::default() });
+            txn.entries.push(Draft { subject, outcome, detail, ..Draft::default() });
             Ok(Done::default())
         }
-        Operation::SetPassword { password } => passwords::set(transaction, password),
-        Operation::LinkCertificates { tenant, authority, certificates } => {
-            links::link(transaction, tenant, authority, certificates)
+        SetPassword { password } => passwords::set(txn, password),
+        LinkCertificates { tenant, authority, certificates } => {
+            links::link(txn, tenant, authority, certificates)
         }
-        Operation::SetNodeAddress { node, address } => {
-            nodes::set_address(transaction, *node, address.as_deref())
+        SetNodeAddress { node, address } => nodes::set_address(txn, *node, address.as_deref()),
+        AddToken { token } => tokens::add(txn, token),
+        ApplyPolicy { tenant, policy, attachment, beside } => {
+            policies::apply(txn, tenant, policy, attachment.as_ref(), beside.as_ref())
         }
-        Operation::AddToken { token } => tokens::add(transaction, token),
-        Operation::ApplyPolicy { tenant, policy, attachment, beside } => {
-            policies::apply(transaction, tenant, policy, attachment.as_ref(), beside.as_ref())
+        SetAttachment { tenant, policy, attachment, attached } => {
+            policies::set_attachment(txn, tenant, policy, attachment, *attached)
         }
-        Operation::SetAttachment { tenant, policy, attachment, attached } => {
-            policies::set_attachment(transaction, tenant, policy, attachment, *attached)
+        SetTopicMap { tenant, map, set } => policies::set_topic_map(txn, tenant, map, *set),
+        DeletePolicy { tenant, policy } => policies::delete(txn, tenant, policy),
+        SetFirstUse { tenant, authority, first_use } => {
+            first_use::set(txn, tenant, authority, first_use.as_ref())
         }
-        Operation::SetTopicMap { tenant, map, set } => {
-            policies::set_topic_map(transaction, tenant, map, *set)
+        FoundMessages { replica } => nodes::found_messages(txn, *replica),
+        Resize { replicas } => nodes::resize(txn, replicas),
+        SetDrain { node, duration_ms: Some(duration_ms) } => drain::drain(txn, node, *duration_ms),
+        SetDrain { node, duration_ms: None } => drain::undrain(txn, node),
+        Rebalance { share, duration_ms } => drain::rebalance(txn, *share, *duration_ms),
+        Restore { node, replicas, ticket_keys, revision, time } => {
+            restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
         }
-        Operation::DeletePolicy { tenant, policy } => policies::delete(transaction, tenant, policy),
-        Operation::SetFirstUse { tenant, authority, first_use } => {
-            first_use::set(transaction, tenant, authority, first_use.as_ref())
-        }
-        Operation::FoundMessages { replica } => nodes::found_messages(transaction, *replica),
-        Operation::Resize { replicas } => nodes::resize(transaction, replicas),
-        Operation::SetDrain { node, duration_ms: Some(duration_ms) } => {
-            drain::drain(transaction, node, *duration_ms)
-        }
-        Operation::SetDrain { node, duration_ms: None } => drain::undrain(transaction, node),
-        Operation::Rebalance { share, duration_ms } => drain::rebalance(transaction, *share, *duration_ms),
-        Operation::Restore { node, replicas, ticket_keys, revision, time } => {
-            restore::restore(transaction, node, replicas, ticket_keys, (*revision, *time))
-        }
-        Operation::Recall { certificate } => restore::recall(transaction, certificate),
-        Operation::NoteReplay { until, is_complete } => restore::note(transaction, *until, *is_complete),
-        Operation::SignIn { step } => sign_ins::step(transaction, step),
-        Operation::KeepFences { fences, until } => kept_fences::keep(transaction, fences, *until),
-        Operation::Repair {} => repair::step(transaction),
-        Operation::FinishLinking { tenant, authority } => Ok(links::finish(transaction, tenant, authority)),
-        Operation::RevokeSerial { serial, comment } => serials::revoke(transaction, serial, comment),
-        Operation::RestoreCertificate { certificate, issued } => {
-            restore::certificate(transaction, certificate, *issued)
-        }
-        Operation::UseFeature { .. } => Ok(Done::default()),
+        Recall { certificate } => restore::recall(txn, certificate),
+        NoteReplay { until, is_complete } => restore::note(txn, *until, *is_complete),
+        SignIn { step } => sign_ins::step(txn, step),
+        KeepFences { fences, until } => kept_fences::keep(txn, fences, *until),
+        Repair {} => repair::step(txn),
+        FinishLinking { tenant, authority } => Ok(links::finish(txn, tenant, authority)),
+        RevokeSerial { serial, comment } => serials::revoke(txn, serial, comment),
+        RestoreCertificate { certificate, issued } => restore::certificate(txn, certificate, *issued),
+        UseFeature { .. } => Ok(Done::default()),
     }
 }
 

@@ -125,7 +125,9 @@ impl World {
             78..81 => self.revoke_serial(tenant),
             81..88 if self.cluster.is_upgraded() || self.random.one_in(8) => {
                 self.trace.push("upkeep".to_owned());
-                (0..self.random.below(12)).for_each(|_| drop(self.cluster.upkeep()));
+                for _ in 0..self.random.below(12) {
+                    self.cluster.upkeep();
+                }
             }
             88..91 => self.backup = (self.cluster.clone(), self.reference.clone()),
             91..94 => self.restore()?,

@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use revoq_credentials::{
-    Change, Denial, Event, Keeping, Millis, Revision, Secret, SecretKind, State, TenantName, View,
+    Change, Credential, Denial, Event, Keeping, Millis, Revision, Secret, SecretKind, State, TenantName, View,
 };
 use revoq_mqtt::Version;
 
