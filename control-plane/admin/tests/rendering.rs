@@ -198,6 +198,7 @@ fn others(album: &mut Album) {
     };
     album.list("devices", vec![Device::from(device)]);
     let authority = v1::Authority {
+        changed_revision: 0,
         tenant: "default".to_owned(),
         name: "factory".to_owned(),
         state: v1::State::Active.into(),

@@ -157,7 +157,7 @@ impl ConnAckProperties {
             PropertyId::TopicAliasMaximum => self.topic_alias_max = list.u16()?,
             PropertyId::ReasonString => self.reason_string = Some(list.string()?),
             PropertyId::WildcardSubscriptionAvailable => {
-                self.wildcard_subscription_available = list.flag()?
+                self.wildcard_subscription_available = list.flag()?;
             }
             PropertyId::SubscriptionIdentifierAvailable => self.subscription_id_available = list.flag()?,
             PropertyId::SharedSubscriptionAvailable => self.shared_subscription_available = list.flag()?,

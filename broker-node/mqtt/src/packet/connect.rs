@@ -179,10 +179,10 @@ impl ConnectProperties {
                 PropertyId::MaximumPacketSize => properties.packet_size_max = Some(list.nonzero_u32()?),
                 PropertyId::TopicAliasMaximum => properties.topic_alias_max = list.u16()?,
                 PropertyId::RequestResponseInformation => {
-                    properties.request_response_information = list.flag()?
+                    properties.request_response_information = list.flag()?;
                 }
                 PropertyId::RequestProblemInformation => {
-                    properties.request_problem_information = list.flag()?
+                    properties.request_problem_information = list.flag()?;
                 }
                 PropertyId::UserProperty => users.add(list.user_property()?),
                 PropertyId::AuthenticationMethod => method = Some(list.string()?),

@@ -132,7 +132,7 @@ impl PublishProperties {
                     properties.topic_alias = Some(TopicAlias::new(list.u16()?).ok_or(Fault::TopicAlias)?);
                 }
                 PropertyId::SubscriptionIdentifier => {
-                    properties.subscription_ids.push(list.subscription_id()?)
+                    properties.subscription_ids.push(list.subscription_id()?);
                 }
                 id => forwarded.add(list.forwarded(id)?),
             }

@@ -201,7 +201,7 @@ fn read_properties(
                 return Err(Fault::PropertyRepeated);
             }
             PropertyId::SubscriptionIdentifier if allow_subscription_id => {
-                subscription_id = Some(list.subscription_id()?)
+                subscription_id = Some(list.subscription_id()?);
             }
             PropertyId::UserProperty => users.add(list.user_property()?),
             _ => return Err(Fault::Property),

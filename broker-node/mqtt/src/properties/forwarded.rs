@@ -146,7 +146,7 @@ impl ForwardedProperty {
             ForwardedProperty::ContentType(text) => writer.string(PropertyId::ContentType, Some(text)),
             ForwardedProperty::ResponseTopic(topic) => writer.string(PropertyId::ResponseTopic, Some(topic)),
             ForwardedProperty::CorrelationData(data) => {
-                writer.binary(PropertyId::CorrelationData, Some(data))?
+                writer.binary(PropertyId::CorrelationData, Some(data))?;
             }
             ForwardedProperty::User(name, value) => {
                 writer.string(PropertyId::UserProperty, Some(name));

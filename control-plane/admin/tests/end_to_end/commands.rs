@@ -141,7 +141,12 @@ async fn what_came_out_otherwise_is_said() {
 #[tokio::test]
 async fn an_authority_that_is_trusted_says_what_that_does() {
     let authority = v1::Authority { name: "partner".to_owned(), ..Default::default() };
-    let trusted = v1::CreateAuthorityResponse { authority: Some(authority), revision: 18, linked: 2 };
+    let trusted = v1::CreateAuthorityResponse {
+        warnings: Vec::new(),
+        authority: Some(authority),
+        revision: 18,
+        linked: 2,
+    };
     let lab = Lab::start([Script { trusted, ..Script::default() }]).await;
     let one = pem::encode(pem::CERTIFICATE, &[0x30, 0]);
     std::fs::write(lab.path("one.pem"), &one).expect("written");

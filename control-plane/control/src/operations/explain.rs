@@ -86,11 +86,11 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
             all.push(valid());
         }
         Some(Cause::NotYetValid) => {
-            all.push(check("validity", format!("not valid before {not_before}"), false))
+            all.push(check("validity", format!("not valid before {not_before}"), false));
         }
         Some(Cause::Expired) => all.push(check("validity", format!("expired at {end}"), false)),
         Some(Cause::UnusableKey(key)) => {
-            all.extend([valid(), check("key", format!("{key}: {KEYS_TAKEN}"), false)])
+            all.extend([valid(), check("key", format!("{key}: {KEYS_TAKEN}"), false)]);
         }
         // Shown only if no state above accounts for it.
         Some(cause) => all.push(check("verdict", cause.to_string(), false)),
