@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use revoq_consensus::{Features, Group, Status, Store};
 use revoq_credentials::{NodeKind, Operation, Outcome, features, query};
-use revoq_proto::listen::again;
 use revoq_proto::client::Identity;
+use revoq_proto::listen::again;
 use revoq_proto::secret::{ServerKey, Sharers};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};

@@ -40,7 +40,7 @@ tenant_field!(
     => |request| request.selector.as_mut()?.tenant_mut()
 );
 tenant_field!(
-    ClusterStatusRequest, CreateJoinTokenRequest, CreateTenantRequest, DrainNodeRequest, FenceRequest,
+    AcceptClockRequest, ClusterStatusRequest, CreateJoinTokenRequest, CreateTenantRequest, DrainNodeRequest, FenceRequest,
     ListAdministratorsRequest, ListRefusalsRequest, ListSettingsRequest, ListTenantsRequest, RebalanceRequest,
     RehearseSettingRequest, RemoveAdministratorRequest, RemoveNodeRequest, ReplayRequest, ResizeRequest,
     RestoreRequest, SetSettingRequest, ShowTokenRequest, SignInRequest, TakeBackupRequest, UndrainNodeRequest,
