@@ -50,3 +50,4 @@ mod transitions;
 mod transports;
 mod twins;
 mod watch;
+mod wills;

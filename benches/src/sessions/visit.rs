@@ -24,6 +24,7 @@ pub(super) fn claim(id: &str) -> Command<'_> {
         revision: 0,
         will: None,
         until: None,
+        denied_will: None,
     })
 }
 
@@ -48,5 +49,12 @@ pub(super) fn terms() -> Bytes {
 /// It leaves.
 pub(super) fn detach(id: &str, claim: Position) -> Command<'_> {
     let (client, expiry_s) = (client(id), EXPIRY_S);
-    Command::Detach(Detach { client, claim, expiry_s, is_will_void: true, streams_opened: 0 })
+    Command::Detach(Detach {
+        client,
+        claim,
+        expiry_s,
+        is_will_void: true,
+        streams_opened: 0,
+        will_check: None,
+    })
 }

@@ -8,6 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 
 use crate::access::Cuts;
@@ -63,6 +64,7 @@ pub(crate) struct Metrics {
     pub(crate) limits: Limits,
     faults: Counters,
     handshake_failures: Counters,
+    dropped_wills: Counters,
 }
 
 /// Counts one in a level for as long as it lives.
@@ -251,6 +253,7 @@ impl Metrics {
             limits: Limits::new(&limits),
             faults,
             handshake_failures,
+            dropped_wills: dropped_wills(&mut b),
             registry: b.0,
         }
     }
@@ -265,6 +268,11 @@ impl Metrics {
         self.handshake_failures.of(cause)
     }
 
+    /// Wills that were not authorized when they fired.
+    pub(crate) fn dropped_wills(&self, denial: WillDenial) -> Counter {
+        self.dropped_wills.of(denial.name())
+    }
+
     /// The text format of OpenMetrics.
     pub(crate) fn encode(&self) -> String {
         let mut text = String::new();
@@ -272,6 +280,15 @@ impl Metrics {
         let _ = encode(&mut text, &self.registry);
         text
     }
+}
+
+/// Every cause is exported from the start, at zero.
+fn dropped_wills(b: &mut Builder) -> Counters {
+    let counters = b.counters("dropped_wills", "Wills that were not authorized when they fired", "cause");
+    for denial in WillDenial::ALL {
+        counters.of(denial.name());
+    }
+    counters
 }
 
 impl Handshakes {

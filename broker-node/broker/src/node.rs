@@ -85,8 +85,7 @@ impl Node {
         }));
         let keeper: Weak<Shard> = Arc::downgrade(&shard);
         mesh.set_keeper(keeper);
-        let sessions =
-            Sessions::new(away, router.clone(), access.view.clone(), metrics.clone(), shard.clone());
+        let sessions = Sessions::new(away, router.clone(), access.clone(), metrics.clone(), shard.clone());
         let sessions = Arc::new(sessions);
         let algorithms = provider().signature_verification_algorithms;
         let trust = Arc::new(Trust::new(algorithms, limits.identities_cached_max));

@@ -43,6 +43,11 @@ impl Topic {
         self.0.first() == Some(&b'$')
     }
 
+    /// Whether it is under `$SYS/`, where only the server publishes (MQTT 4.7.2).
+    pub fn is_system(&self) -> bool {
+        self.0.starts_with(b"$SYS/")
+    }
+
     /// The levels between the slashes; some may be empty.
     pub fn levels(&self) -> impl Iterator<Item = &[u8]> {
         self.0.split(|&byte| byte == b'/')

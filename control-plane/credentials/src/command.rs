@@ -531,6 +531,13 @@ pub enum Operation {
         #[n(1)]
         until: Revision,
     },
+    /// Puts a feature in use and does nothing else: for features that no other command of this log needs.
+    #[n(46)]
+    UseFeature {
+        /// Its [name](crate::Feature::name).
+        #[n(0)]
+        name: String,
+    },
 }
 
 impl Operation {
@@ -599,6 +606,7 @@ impl Operation {
             Operation::SignIn { step: SignInStep::Use { .. } } => "console.use",
             Operation::SignIn { step: SignInStep::End { .. } } => "console.sign-out",
             Operation::KeepFences { .. } => "fences.keep",
+            Operation::UseFeature { .. } => "feature.use",
         }
     }
 
@@ -650,6 +658,7 @@ impl Operation {
             Operation::Restore { .. } | Operation::NoteReplay { .. } => "cluster".to_owned(),
             Operation::SignIn { .. } => "console".to_owned(),
             Operation::KeepFences { .. } => "fences".to_owned(),
+            Operation::UseFeature { name } => format!("feature {name}"),
             Operation::Recall { certificate } => {
                 let RecalledCertificate { id, tenant, device, .. } = &**certificate;
                 format!("certificate {id} of device {tenant}/{device}")

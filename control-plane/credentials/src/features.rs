@@ -46,11 +46,15 @@ pub enum Feature {
     TenantScope,
     /// The setting `message_access` can be `withhold`.
     WithheldPayloads,
+    /// The message log publishes a will only after it was authorized.
+    WillAuthorization,
+    /// The message log finds an offline member of a shared subscription among any number of former members.
+    MemberSearch,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 14] = [
+    pub const ALL: [Feature; 16] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -65,6 +69,8 @@ impl Feature {
         Feature::Access,
         Feature::TenantScope,
         Feature::WithheldPayloads,
+        Feature::WillAuthorization,
+        Feature::MemberSearch,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -84,6 +90,8 @@ impl Feature {
             Feature::Access => "access",
             Feature::TenantScope => "tenant-scope",
             Feature::WithheldPayloads => "withheld-payloads",
+            Feature::WillAuthorization => "will-authorization",
+            Feature::MemberSearch => "member-search",
         }
     }
 }
@@ -150,6 +158,7 @@ impl Operation {
                 Some(Feature::Restore)
             }
             Operation::SignIn { .. } | Operation::KeepFences { .. } => Some(Feature::Access),
+            Operation::UseFeature { name } => Feature::ALL.into_iter().find(|feature| feature.name() == name),
             _ => None,
         }
     }

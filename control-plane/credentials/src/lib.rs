@@ -46,6 +46,7 @@ pub mod state;
 mod token;
 mod transaction;
 pub mod view;
+pub mod will;
 pub mod x509;
 
 pub use apply::{Applied, apply};

@@ -10,6 +10,9 @@ pub const GROUPS_MAX: usize = 16;
 /// Retained messages that one command may name.
 pub const FETCHED_MAX: usize = 32;
 
+/// Wills that one command may decide.
+pub const WILLS_MAX: usize = 1000;
+
 /// Whose session it is. A client id belongs to its device: another device with the same one has another session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Client<'b> {
@@ -146,6 +149,35 @@ pub enum Command<'b> {
     /// The will that stands here was published to all who are not served by the log.
     #[n(18)]
     Spoken(#[n(0)] Position),
+    /// The leader: apply this rule from here on. Every replica must know it.
+    #[n(19)]
+    Enable(#[n(0)] Rule),
+    /// The leader: publish or drop pending wills, at most [`WILLS_MAX`].
+    #[n(20)]
+    DecideWills(#[n(0)] Vec<WillDecision>),
+}
+
+/// A change to what existing commands do. It takes effect at [`Command::Enable`], so that all replicas switch at the same position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Rule {
+    /// A will that fires is pending until the leader has authorized it, unless its broker node just has ([`WillCheck`]).
+    #[n(0)]
+    AuthorizeWills = 0,
+    /// The search for a member of a shared subscription skips any number of former members.
+    #[n(1)]
+    SearchAllMembers = 1,
+}
+
+/// See [`Command::DecideWills`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct WillDecision {
+    /// The position at which the will fired.
+    #[n(0)]
+    pub will: Position,
+    /// Whether it is published.
+    #[n(1)]
+    pub is_authorized: bool,
 }
 
 /// See [`Command::Claim`].
@@ -172,6 +204,9 @@ pub struct Claim<'b> {
     /// Nobody waits for it any more after this time of the log: it comes too late then, and takes over nobody.
     #[n(6)]
     pub until: Option<u64>,
+    /// Instead of `will`, if the client may not publish it at present. It is stored only under [`Rule::AuthorizeWills`].
+    #[b(7)]
+    pub denied_will: Option<Will<'b>>,
 }
 
 /// Names a credential.
@@ -209,6 +244,20 @@ pub struct Detach<'b> {
     /// Data streams that the session ever had, as far as the connection knows: the next one has the next number.
     #[n(4)]
     pub streams_opened: u32,
+    /// Present if the client left a will. Under [`Rule::AuthorizeWills`] it overrides `is_will_void`.
+    #[n(5)]
+    pub will_check: Option<WillCheck>,
+}
+
+/// How far the broker node could authorize a will when the connection ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum WillCheck {
+    /// The leader decides when the will fires.
+    #[n(0)]
+    Deferred,
+    /// The will may be published with this command, up to this log time in ms, when the node's lease ends.
+    #[n(1)]
+    AuthorizedUntil(#[n(0)] u64),
 }
 
 /// See [`Command::Subscribe`].

@@ -66,6 +66,11 @@ pub enum Effect {
     },
     /// The node of a connection that was taken over has said everything about it. Where that was claimed.
     Parted(Position),
+    /// The will at this position awaits [`Command::DecideWills`](crate::Command::DecideWills). Repeated before the answer to each claim
+    /// of its client id until then.
+    WillPending(Position),
+    /// These wills are no longer pending.
+    WillsDecided(Vec<Position>),
     /// The will of a client that is gone. Kept sessions have it; a broker node is to publish it to all others.
     Will {
         /// The name of the tenant.

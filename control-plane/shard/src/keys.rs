@@ -27,11 +27,14 @@
 //! | `K` | fingerprint, key of a session | –; which used the credential |
 //! | `D` | time, key of an `S`, `W`, `M`, `R`, `C` or `Z` row | –; what is to be looked after then |
 //! | `L` | position | [`SpokenRow`](crate::records::SpokenRow), until a broker node has published it |
+//! | `J` | position | [`PendingWillRow`](crate::records::PendingWillRow) |
+//! | `O` | key of a session | the position of its client's latest pending will |
+//! | `E` | [`Rule`] | –; it is enabled |
 //! | `Z` | fingerprint | [`PurgedRow`](crate::records::PurgedRow) |
 
 use revoq_rows::ReadError;
 
-use crate::command::{Client, Fingerprint};
+use crate::command::{Client, Fingerprint, Rule};
 use crate::{Position, Process};
 
 /// Bytes of a time.
@@ -51,6 +54,15 @@ fn number(position: Position) -> [u8; 8] {
 
 pub(crate) fn session(client: &Client<'_>) -> Vec<u8> {
     of_tenant(client.tenant, b'S', &[client.device.as_bytes(), &[0], client.id.as_bytes()])
+}
+
+/// The inverse of [`session`].
+pub(crate) fn client(key: &[u8]) -> Result<Client<'_>, ReadError> {
+    let tenant = tenant(key)?;
+    let names = key.get(tenant.len() + 2..).and_then(|names| std::str::from_utf8(names).ok());
+    let client =
+        names.and_then(|names| names.split_once('\0')).map(|(device, id)| Client { tenant, device, id });
+    client.ok_or_else(|| ReadError(format!("key {} names no client", key.escape_ascii())))
 }
 
 /// Everything that a tenant has.
@@ -247,6 +259,18 @@ pub(crate) fn spoken(will: Position) -> Vec<u8> {
 /// All of them.
 pub(crate) fn all_spoken() -> Vec<u8> {
     of_tenant("", b'L', &[])
+}
+
+pub(crate) fn pending_will(will: Position) -> Vec<u8> {
+    of_tenant("", b'J', &[&number(will)])
+}
+
+pub(crate) fn latest_pending_will(client: &Client<'_>) -> Vec<u8> {
+    of_tenant("", b'O', &[&session(client)])
+}
+
+pub(crate) fn enabled(rule: Rule) -> Vec<u8> {
+    of_tenant("", b'E', &[&[rule as u8]])
 }
 
 pub(crate) fn purged(fingerprint: &Fingerprint) -> Vec<u8> {

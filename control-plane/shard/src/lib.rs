@@ -33,7 +33,7 @@ mod wire;
 pub use apply::{Applied, apply};
 pub use command::{
     Claim, Client, Command, Detach, Discard, Exchange, FETCHED_MAX, Fetch, Fingerprint, GROUPS_MAX, Publish,
-    Purge, Session, Share, Stands, Subscribe, Sweep, Will,
+    Purge, Rule, Session, Share, Stands, Subscribe, Sweep, WILLS_MAX, Will, WillCheck, WillDecision,
 };
 pub use cursor::Cursor;
 pub use effect::{Effect, Outcome};

@@ -55,6 +55,36 @@ pub(crate) struct WillRow {
     /// When it is published, ms: while the client is away, or once another connection has taken its place.
     #[n(2)]
     pub(crate) due: Option<u64>,
+    /// Set after a takeover under [`Rule::AuthorizeWills`](crate::Rule::AuthorizeWills): the session row then describes the new connection.
+    #[n(3)]
+    pub(crate) author: Option<Author>,
+}
+
+/// The client that left a will.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Author {
+    /// The name of its device; empty for an anonymous client.
+    #[n(0)]
+    pub device: String,
+    /// The client identifier.
+    #[n(1)]
+    pub client_id: String,
+    /// The credentials with which it authenticated.
+    #[n(2)]
+    pub fingerprints: Vec<Fingerprint>,
+}
+
+/// A will that has fired and awaits authorization.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct PendingWillRow {
+    #[n(0)]
+    pub(crate) tenant: String,
+    /// As in [`WillRow`].
+    #[n(1)]
+    pub(crate) author: Option<Author>,
+    /// In the wire form.
+    #[cbor(n(2), with = "minicbor::bytes")]
+    pub(crate) message: Vec<u8>,
 }
 
 /// A will that is published, and that clients without a kept session have not got yet.

@@ -8,7 +8,7 @@ use revoq_rows::{Pending, ReadError, Reader, Rows, Write, decode_row};
 use crate::entry::{Entry, Limits};
 use crate::keys;
 use crate::records::{ShapesRow, Sums};
-use crate::{Effect, PLACES, Position};
+use crate::{Effect, PLACES, Position, Rule};
 
 pub(crate) struct Transaction<'a> {
     reader: &'a dyn Reader,
@@ -71,6 +71,10 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
         Ok(self.get(key)?.is_some())
+    }
+
+    pub(crate) fn is_enabled(&self, rule: Rule) -> Result<bool, ReadError> {
+        self.exists(&keys::enabled(rule))
     }
 
     /// The rows below a prefix, at most `limit`.

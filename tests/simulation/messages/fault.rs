@@ -41,11 +41,13 @@ pub(super) enum Fault {
     LeadsTooEarly,
     /// The leader takes every broker node for lost.
     LostTooSoon,
+    /// The leader authorizes every will.
+    WillsUnchecked,
 }
 
 impl Fault {
     /// All of them.
-    pub(super) const ALL: [Fault; 19] = [
+    pub(super) const ALL: [Fault; 20] = [
         Fault::TableWithoutLease,
         Fault::AcknowledgedBeforeCommit,
         Fault::ReleasedBeforeForgotten,
@@ -65,5 +67,6 @@ impl Fault {
         Fault::ClockAhead,
         Fault::LeadsTooEarly,
         Fault::LostTooSoon,
+        Fault::WillsUnchecked,
     ];
 }

@@ -26,14 +26,14 @@ fn breaks(fault: Fault) -> &'static [&'static str] {
         // What a session has finished is known by its deletion.
         Fault::DeletionForgotten => &["counted", "exactly_once"],
         Fault::ClockAhead => &["present"],
-        Fault::LostTooSoon => &["wills"],
+        Fault::LostTooSoon | Fault::WillsUnchecked => &["wills"],
     }
 }
 
 /// Seeds that are passed over: few find these faults.
 fn skipped(fault: Fault) -> u64 {
     match fault {
-        Fault::LeadsTooEarly => 375,
+        Fault::LeadsTooEarly => 785,
         Fault::TableWithoutLease => 200,
         Fault::SubscribedWithoutReading => 60,
         Fault::FollowedTooSoon => 35,
@@ -91,4 +91,5 @@ faults! {
     a_leader_whose_clock_is_ahead: ClockAhead,
     a_leader_that_begins_too_early: LeadsTooEarly,
     nodes_that_are_lost_too_soon: LostTooSoon,
+    wills_that_are_not_checked: WillsUnchecked,
 }

@@ -50,6 +50,10 @@ impl Letter {
 
 /// The number of the letter in a message.
 pub(super) fn number(message: &[u8]) -> u64 {
-    let message = Message::decode(&mut Bytes::copy_from_slice(message), Epoch(0)).expect("a message");
+    number_in(&Message::decode(&mut Bytes::copy_from_slice(message), Epoch(0)).expect("a message"))
+}
+
+/// The same of a decoded message.
+pub(super) fn number_in(message: &Message) -> u64 {
     u64::from_be_bytes(message.payload()[..].try_into().expect("a number"))
 }

@@ -44,3 +44,8 @@ impl Credentials {
         !self.ended.iter().any(|(ended, at)| *ended == fingerprint && *at <= revision)
     }
 }
+
+/// Whether the permission for a will is removed after its client has connected.
+pub(super) fn is_will_denied(letter: u64) -> bool {
+    letter.is_multiple_of(5)
+}

@@ -7,7 +7,7 @@ use revoq_lease::{NodeRow, Proof};
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{MemoryStore, Write};
 use revoq_shard::leader::{Desk, Output};
-use revoq_shard::{Command, Limits, Process, Purge, Sweep, query};
+use revoq_shard::{Command, Limits, Position, Process, Purge, Rule, Sweep, WillDecision, query};
 
 use super::fault::Fault;
 use super::log::Log;
@@ -167,6 +167,7 @@ impl Replica {
         }
         leading.desk.handle_holders(now, holders);
         leading.desk.command(&Command::Tick);
+        authorize_wills(stage, &self.rows, &mut leading.desk);
         for (fingerprint, revision) in stage.credentials.ended.iter().skip(leading.purged) {
             let (fingerprint, revision) = (*fingerprint, *revision);
             leading.desk.command(&Command::Purge(Purge { fingerprint, revision, publishes_wills: true }));
@@ -234,6 +235,22 @@ impl Replica {
                 Found::Page(page.expect("rows in memory are read"))
             }
         }
+    }
+}
+
+/// The cluster is upgraded a quarter into the trouble. A decision is repeated until it is applied here.
+fn authorize_wills(stage: &Stage, rows: &MemoryStore, desk: &mut Desk) {
+    let is_enabled = query::is_enabled(rows, Rule::AuthorizeWills).expect("rows in memory are read");
+    if !is_enabled && stage.now >= stage.plan.trouble / 4 {
+        desk.command(&Command::Enable(Rule::AuthorizeWills));
+    }
+    let pending = query::pending_wills(rows, Position::START).expect("rows in memory are read");
+    let decide = |will: &query::PendingWill| {
+        let is_denied = people::is_will_denied(super::letter::number_in(&will.message));
+        WillDecision { will: will.position, is_authorized: !is_denied || stage.has(Fault::WillsUnchecked) }
+    };
+    if !pending.is_empty() {
+        desk.command(&Command::DecideWills(pending.iter().map(decide).collect()));
     }
 }
 

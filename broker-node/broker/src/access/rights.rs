@@ -74,13 +74,13 @@ impl Rights {
         let details = self.details.clone().unwrap_or_default();
         let has_token = principal.secret.is_some_and(|secret| secret.kind == SecretKind::Token);
         let subject = Subject {
-            device: value(principal.device.as_ref().map(DeviceName::as_str)),
+            device: principal.device.as_ref().map(DeviceName::as_str).into(),
             client_id: Value::Known(client_id.as_str()),
-            username: if has_token { Value::Secret } else { value(details.username.as_deref()) },
+            username: if has_token { Value::Secret } else { details.username.as_deref().into() },
             tenant: Value::Known(principal.tenant.as_str()),
             labels: &details.labels,
-            certificate_name: value(details.common_name.as_deref()),
-            certificate_uri: value(details.uri.as_deref()),
+            certificate_name: details.common_name.as_deref().into(),
+            certificate_uri: details.uri.as_deref().into(),
         };
         let of_client = policies.of(principal.device.as_ref(), &details.labels);
         let statements = of_client.iter().flat_map(|(_, policy)| policy.statements());
@@ -109,28 +109,16 @@ impl Rights {
 
     #[inline]
     pub(crate) fn may_publish(&self, message: &Message) -> bool {
-        self.allow(|rules| rules.publish(message.topic().as_bytes(), level(message.qos()), message.retain()))
+        self.allow(|rules| rules.publish(message.topic().as_bytes(), message.qos().into(), message.retain()))
     }
 
     pub(crate) fn may_subscribe(&self, filter: &TopicFilter, qos: QoS) -> bool {
-        self.allow(|rules| rules.subscribe(filter.as_bytes(), level(qos)))
+        self.allow(|rules| rules.subscribe(filter.as_bytes(), qos.into()))
     }
 
     /// A message that waits for the client: it may have it if it may subscribe to its topic.
     pub(crate) fn may_have(&self, delivery: &Delivery) -> bool {
-        self.allow(|rules| rules.subscribe(delivery.message().topic().as_bytes(), level(delivery.qos())))
-    }
-}
-
-fn value(text: Option<&str>) -> Value<'_> {
-    text.map_or(Value::Unset, Value::Known)
-}
-
-fn level(qos: QoS) -> policy::QoS {
-    match qos {
-        QoS::AtMostOnce => policy::QoS::AtMostOnce,
-        QoS::AtLeastOnce => policy::QoS::AtLeastOnce,
-        QoS::ExactlyOnce => policy::QoS::ExactlyOnce,
+        self.allow(|rules| rules.subscribe(delivery.message().topic().as_bytes(), delivery.qos().into()))
     }
 }
 

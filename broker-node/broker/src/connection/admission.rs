@@ -158,9 +158,10 @@ async fn claim_logged(
 ) -> Result<(Subscriptions, Option<Box<SessionState>>), Refused> {
     let (clean_start, expiry_s) = (request.clean_start, request.session_expiry_s);
     let will = request.will.clone().and_then(|will| meant_will(rights.topic_maps(), will));
-    let will = will.filter(|will| rights.may_publish(will));
+    let is_will_allowed =
+        will.as_ref().is_some_and(|will| !will.topic().is_system() && rights.may_publish(will));
     let will = will.map(|will| (will, request.will_delay_s));
-    let mut wish = Wish { clean_start, expiry_s, revision, will };
+    let mut wish = Wish { clean_start, expiry_s, revision, will, is_will_allowed };
     let mut claimed = server.sessions.claim_logged(registered.entry(), wish.clone(), rights.clone()).await;
     if matches!(claimed, Err(NotHeld::JudgeAgain)) {
         let is_later = || server.access.view.load().revision().0 > revision;

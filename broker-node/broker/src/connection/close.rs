@@ -5,6 +5,7 @@ use std::io;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf;
+use revoq_credentials::will::WillDenial;
 use revoq_mqtt::ReasonCode;
 use revoq_session::{Cause, CloseReason, Output};
 
@@ -92,8 +93,12 @@ impl Connection {
         entry.gate.shut(Shut::Ordered);
         if let Some(mut reason) = reason {
             tracing::debug!(connection = entry.id, cause = ?reason.cause, "connection ended");
-            if why.is_some_and(Shut::is_cut) && !self.server.access.view.load().settings().will_on_cut {
-                reason.will = None;
+            let is_cut = why.is_some_and(Shut::is_cut);
+            if is_cut
+                && !self.server.access.view.load().settings().will_on_cut
+                && reason.will.take().is_some()
+            {
+                self.server.metrics.dropped_wills(WillDenial::Credential).inc();
             }
             self.server.sessions.detach(entry, subscriptions, reason);
         } else {

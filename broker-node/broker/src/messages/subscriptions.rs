@@ -364,7 +364,7 @@ impl Subscriptions {
 
     /// Whether the client may publish a message.
     pub(crate) fn may_publish(&self, message: &Message) -> bool {
-        !is_reserved(message) && self.rights.may_publish(message)
+        !message.topic().is_system() && self.rights.may_publish(message)
     }
 
     /// Shows what the client publishes to administrators who follow it.
@@ -376,7 +376,7 @@ impl Subscriptions {
     /// The code of its acknowledgement, which says whether somebody wants it, and what that should wait for. What the client may not
     /// publish goes to nobody.
     pub(crate) fn publish(&self, entry: &Entry, message: &Arc<Message>) -> (ReasonCode, Option<Told>) {
-        if is_reserved(message) {
+        if message.topic().is_system() {
             return (ReasonCode::NotAuthorized, None);
         }
         if !self.rights.may_publish(message) {
@@ -402,11 +402,6 @@ pub(super) fn is_touched(
         Meant::Other(meant) => !terms.is_mapped || meant != *filter,
         Meant::Nothing => true,
     }
-}
-
-/// What is under `$SYS` is the node's to say (section 4.7.2).
-fn is_reserved(message: &Message) -> bool {
-    message.topic().as_bytes().starts_with(SYS)
 }
 
 /// What of a subscription's messages is to come from other nodes. Those that wait in the log come from there.

@@ -110,7 +110,16 @@ impl Cluster {
     async fn connect<'b>(&mut self, client: Client<'b>) -> Session<'b> {
         let (clean_start, expiry_s, revision) = (false, 3_600, u64::MAX);
         let fingerprints = Vec::new();
-        let claim = Claim { client, clean_start, expiry_s, fingerprints, revision, will: None, until: None };
+        let claim = Claim {
+            client,
+            clean_start,
+            expiry_s,
+            fingerprints,
+            revision,
+            will: None,
+            until: None,
+            denied_will: None,
+        };
         self.say(&[Command::Claim(claim)]).await;
         let state = self.replica.messages().expect("it was founded").reader().expect("it is read");
         let stored = query::session(&state, &client).expect("it is read").expect("it was claimed");
@@ -119,7 +128,15 @@ impl Cluster {
 
     async fn disconnect(&mut self, client: Client<'_>, session: Session<'_>) {
         let (claim, expiry_s, is_will_void, streams_opened) = (session.claim, 3_600, true, 0);
-        self.say(&[Command::Detach(Detach { client, claim, expiry_s, is_will_void, streams_opened })]).await;
+        self.say(&[Command::Detach(Detach {
+            client,
+            claim,
+            expiry_s,
+            is_will_void,
+            streams_opened,
+            will_check: None,
+        })])
+        .await;
     }
 
     async fn subscribe(&mut self, session: Session<'_>, filter: &str) {

@@ -37,7 +37,7 @@ impl Details {
     }
 
     /// Of a client of a device that shows these.
-    pub(super) fn of(
+    pub(crate) fn of(
         reader: &dyn Reader,
         tenant: &TenantName,
         device: &DeviceName,

@@ -197,7 +197,9 @@ impl Operations {
             "" => format!("sessions of tenant {tenant}"),
             device => format!("sessions of device {tenant}/{device}"),
         };
-        let detail = format!("client {client_id}, with {} waiting messages", session.backlog.messages);
+        let Backlog { messages, has_more, .. } = session.backlog;
+        let at_least = if has_more { "at least " } else { "" };
+        let detail = format!("client {client_id}, with {at_least}{messages} waiting messages");
         self.audit(permit, "session.purge", subject, detail).await
     }
 

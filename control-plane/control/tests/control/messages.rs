@@ -34,6 +34,7 @@ fn entry(node: u64, id: &str) -> Vec<u8> {
         revision: 1,
         will: None,
         until: None,
+        denied_will: None,
     };
     let (mut greet, mut claims) = (Vec::new(), Vec::new());
     Command::Greet(process).encode(&mut greet);

@@ -180,6 +180,7 @@ fn carry_out(transaction: &mut Transaction<'_>, operation: &Operation) -> Result
         Operation::NoteReplay { until, is_complete } => restore::note(transaction, *until, *is_complete),
         Operation::SignIn { step } => sign_ins::step(transaction, step),
         Operation::KeepFences { fences, until } => kept_fences::keep(transaction, fences, *until),
+        Operation::UseFeature { .. } => Ok(Done::default()),
     }
 }
 

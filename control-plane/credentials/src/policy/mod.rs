@@ -264,6 +264,16 @@ pub enum QoS {
     ExactlyOnce = 2,
 }
 
+impl From<revoq_mqtt::QoS> for QoS {
+    fn from(qos: revoq_mqtt::QoS) -> QoS {
+        match qos {
+            revoq_mqtt::QoS::AtMostOnce => QoS::AtMostOnce,
+            revoq_mqtt::QoS::AtLeastOnce => QoS::AtLeastOnce,
+            revoq_mqtt::QoS::ExactlyOnce => QoS::ExactlyOnce,
+        }
+    }
+}
+
 impl QoS {
     /// All.
     pub const ALL: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];

@@ -35,6 +35,12 @@ pub enum Value<'a> {
     Secret,
 }
 
+impl<'a> From<Option<&'a str>> for Value<'a> {
+    fn from(text: Option<&'a str>) -> Value<'a> {
+        text.map_or(Value::Unset, Value::Known)
+    }
+}
+
 /// Nothing is known.
 impl Default for Subject<'_> {
     fn default() -> Self {

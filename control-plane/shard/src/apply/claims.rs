@@ -2,8 +2,8 @@
 
 use revoq_rows::ReadError;
 
-use super::{Origin, groups, sessions};
-use crate::command::{Claim, Client, Detach, Fingerprint};
+use super::{Origin, groups, sessions, wills};
+use crate::command::{Claim, Client, Detach, Fingerprint, Rule, WillCheck};
 use crate::keys;
 use crate::records::{ProgressRow, PurgedRow, SessionRow, WillRow};
 use crate::transaction::Transaction;
@@ -49,8 +49,6 @@ pub(super) fn claim(
         groups::enter(transaction, tenant, &groups)?;
     }
     hold(transaction, &key, &process, position, &claim.fingerprints);
-    let will =
-        claim.will.map(|will| WillRow { message: will.message.to_vec(), delay_s: will.delay_s, due: None });
     let session = SessionRow {
         number,
         claim: position,
@@ -59,13 +57,28 @@ pub(super) fn claim(
         ends: None,
         due: None,
         fingerprints: claim.fingerprints.clone(),
-        will,
+        will: stored_will(transaction, claim)?,
         streams_opened,
         command,
         away: None,
     };
     transaction.put(key, &session);
+    wills::report_pending(transaction, client)?;
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
+}
+
+/// A will that is denied now may be allowed by the time it fires, but only if it is authorized then.
+fn stored_will(transaction: &Transaction<'_>, claim: &Claim<'_>) -> Result<Option<WillRow>, ReadError> {
+    let will = match claim.denied_will {
+        Some(will) if transaction.is_enabled(Rule::AuthorizeWills)? => Some(will),
+        _ => claim.will,
+    };
+    Ok(will.map(|will| WillRow {
+        message: will.message.to_vec(),
+        delay_s: will.delay_s,
+        due: None,
+        author: None,
+    }))
 }
 
 /// A connected session is found by its process and by its client's credentials.
@@ -108,10 +121,10 @@ fn take_over(
     let has_ended = clean_start || session.expiry_s == 0 || has_come(session.ends);
     if session.holder.is_some() {
         let will = session.will.take_if(|will| will.delay_s == 0 || has_ended);
-        will.into_iter().try_for_each(|will| leave_will(transaction, key, session.claim, will))?;
+        will.into_iter().try_for_each(|will| leave_will(transaction, key, &session, will))?;
     } else if let Some(will) = session.will.take_if(|will| has_come(will.due)) {
         // Nobody has looked after what is due yet.
-        sessions::publish_will(transaction, keys::tenant(key)?, &will.message)?;
+        wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
     if has_ended {
         sessions::end(transaction, key, &session)?;
@@ -126,14 +139,16 @@ fn take_over(
 /// A connection is taken over. Its client may have said goodbye just before: then its node will say so.
 fn leave_will(
     transaction: &mut Transaction<'_>,
-    session: &[u8],
-    claim: Position,
+    session_key: &[u8],
+    session: &SessionRow,
     will: WillRow,
 ) -> Result<(), ReadError> {
-    let (key, due) =
-        (keys::left_will(keys::tenant(session)?, claim), transaction.time.saturating_add(GOODBYE));
+    let author = wills::author(session_key, &session.fingerprints)?;
+    let author = transaction.is_enabled(Rule::AuthorizeWills)?.then_some(author);
+    let key = keys::left_will(keys::tenant(session_key)?, session.claim);
+    let due = transaction.time.saturating_add(GOODBYE);
     transaction.mark(keys::due(due, &key));
-    transaction.put(key, &WillRow { due: Some(due), ..will });
+    transaction.put(key, &WillRow { due: Some(due), author, ..will });
     Ok(())
 }
 
@@ -150,20 +165,21 @@ fn take_left_will(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<Optio
 /// Nobody said how a connection ended that was taken over.
 pub(super) fn come_due(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
     let Some(will) = take_left_will(transaction, key)? else { return Ok(()) };
-    sessions::publish_will(transaction, keys::tenant(key)?, &will.message)
+    wills::fire_as(transaction, keys::tenant(key)?, will.author, &will.message)
 }
 
 /// What came of the claim that this very command made, if it still stands.
 pub(super) fn recall(
-    transaction: &Transaction<'_>,
+    transaction: &mut Transaction<'_>,
     Origin { process, number, .. }: Origin,
     claim: &Claim<'_>,
 ) -> Result<Outcome, ReadError> {
     let session = transaction.row::<SessionRow>(&keys::session(&claim.client))?;
     let is_its = |session: &SessionRow| session.holder == Some(process) && session.command == number;
     Ok(match session.filter(is_its) {
-        Some(SessionRow { number, claim, .. }) => {
-            Outcome::Claimed { session: number, claim, is_present: number != claim }
+        Some(SessionRow { number, claim: position, .. }) => {
+            wills::report_pending(transaction, &claim.client)?;
+            Outcome::Claimed { session: number, claim: position, is_present: number != position }
         }
         None => Outcome::TakenOver,
     })
@@ -196,22 +212,51 @@ pub(super) fn give_back(
 
 /// The connection has ended: the session waits for its client, or ends too.
 pub(super) fn detach(transaction: &mut Transaction<'_>, detach: &Detach<'_>) -> Result<Outcome, ReadError> {
-    let key = keys::session(&detach.client);
+    let (key, tenant) = (keys::session(&detach.client), detach.client.tenant);
+    let standing = will_standing(transaction, detach)?;
     let session = transaction.row::<SessionRow>(&key)?.filter(|session| session.claim == detach.claim);
     let Some(mut session) = session.filter(|session| session.holder.is_some()) else {
-        let tenant = detach.client.tenant;
         transaction.effects.push(Effect::Parted(detach.claim));
-        let will = take_left_will(transaction, &keys::left_will(tenant, detach.claim))?;
-        if let Some(will) = will.filter(|_| !detach.is_will_void) {
-            sessions::publish_will(transaction, tenant, &will.message)?;
+        match (take_left_will(transaction, &keys::left_will(tenant, detach.claim))?, standing) {
+            (None, _) | (_, WillStanding::Void) => {}
+            (Some(will), WillStanding::Authorized) => wills::publish(transaction, tenant, &will.message)?,
+            (Some(will), WillStanding::Open) => {
+                wills::fire_as(transaction, tenant, will.author, &will.message)?;
+            }
         }
         return Ok(Outcome::TakenOver);
     };
     session.expiry_s = detach.expiry_s;
     session.streams_opened = session.streams_opened.max(detach.streams_opened);
-    if detach.is_will_void {
-        session.will = None;
+    match standing {
+        WillStanding::Void => session.will = None,
+        WillStanding::Authorized => {
+            if let Some(will) = session.will.take_if(|will| will.delay_s == 0 || detach.expiry_s == 0) {
+                wills::publish(transaction, tenant, &will.message)?;
+            }
+        }
+        WillStanding::Open => {}
     }
     sessions::go_away(transaction, &key, session)?;
     Ok(Outcome::Done)
+}
+
+/// What the end of a connection means for its will.
+#[derive(Clone, Copy)]
+enum WillStanding {
+    Void,
+    /// It needs no further decision if it fires with this command.
+    Authorized,
+    Open,
+}
+
+fn will_standing(transaction: &Transaction<'_>, detach: &Detach<'_>) -> Result<WillStanding, ReadError> {
+    Ok(match detach.will_check {
+        Some(check) if transaction.is_enabled(Rule::AuthorizeWills)? => match check {
+            WillCheck::AuthorizedUntil(until) if transaction.time < until => WillStanding::Authorized,
+            WillCheck::AuthorizedUntil(_) | WillCheck::Deferred => WillStanding::Open,
+        },
+        _ if detach.is_will_void => WillStanding::Void,
+        _ => WillStanding::Open,
+    })
 }

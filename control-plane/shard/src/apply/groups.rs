@@ -10,7 +10,7 @@ use super::{PLACES_OF_STEP, STEP, publishing, queues};
 use crate::keys;
 use crate::records::{FilterRow, GroupRow, MessageRow, ProgressRow};
 use crate::transaction::Transaction;
-use crate::{Effect, Position};
+use crate::{Effect, Position, Rule};
 
 /// Messages that go to other members in one step. Each needs a position.
 const PASSED_MAX: usize = 256;
@@ -174,24 +174,44 @@ pub(super) fn choose(
     let key = keys::group(tenant, group);
     let row = transaction.row::<GroupRow>(&key)?;
     let Some(mut row) = row.filter(|row| row.members > 0) else { return Ok(None) };
-    let table: fn(&str, u64, Position) -> Vec<u8> =
-        if row.present > 0 { keys::present } else { keys::member };
-    let most = if row.present > 0 { 1 } else { STEP };
     let after = row.last.0 + 1;
-    for (from, to) in [(after, u64::MAX), (0, after)] {
-        let (from, to) = (table(tenant, group, Position(from)), table(tenant, group, Position(to)));
-        for (found, _) in transaction.scan(&from, &to, most)? {
-            let number = keys::last_number(&found)?;
-            let member = keys::member(tenant, group, number);
-            let queue = transaction.row::<FilterRow>(&member)?;
-            if let Some(queue) = queue.filter(|queue| queue.subscribers > 0) {
-                row.last = number;
-                transaction.put(key, &row);
-                return Ok(Some((member, queue)));
-            }
+    for range in [(after, u64::MAX), (0, after)] {
+        if let Some(queue) = first_member(transaction, (tenant, group), row.present > 0, range)? {
+            row.last = queue.number;
+            transaction.put(key, &row);
+            return Ok(Some((keys::member(tenant, group, queue.number), queue)));
         }
     }
     Ok(None)
+}
+
+/// The first member in a range of queue numbers. Former members keep their rows until a connected member has taken their messages.
+fn first_member(
+    transaction: &Transaction<'_>,
+    (tenant, group): (&str, u64),
+    is_connected: bool,
+    (mut from, to): (u64, u64),
+) -> Result<Option<FilterRow>, ReadError> {
+    let table = if is_connected { keys::present } else { keys::member };
+    let most = if is_connected { 1 } else { STEP };
+    loop {
+        let rows = transaction.scan(
+            &table(tenant, group, Position(from)),
+            &table(tenant, group, Position(to)),
+            most,
+        )?;
+        for (found, _) in &rows {
+            let number = keys::last_number(found)?;
+            let queue = transaction.row::<FilterRow>(&keys::member(tenant, group, number))?;
+            if let Some(queue) = queue.filter(|queue| queue.subscribers > 0) {
+                return Ok(Some(queue));
+            }
+            from = number.0 + 1;
+        }
+        if rows.len() < most || from == to || !transaction.is_enabled(Rule::SearchAllMembers)? {
+            return Ok(None);
+        }
+    }
 }
 
 /// Has [`pass_on`] look at all members, from now on.

@@ -1,7 +1,7 @@
 //! Applying an entry: the one place where the state changes.
 //!
 //! [`apply`] is a pure function of the rows, the index and the entry, so that all replicas come to the same rows. What it does
-//! never changes for a command that exists: replicas of two releases apply the same log.
+//! for an existing command changes only by a [`Rule`](crate::Rule): replicas of two releases apply the same log.
 
 mod claims;
 mod discards;
@@ -12,12 +12,13 @@ mod queues;
 mod sessions;
 mod subscriptions;
 mod upkeep;
+mod wills;
 
 use bytes::Bytes;
 use minicbor::Decoder;
 use revoq_rows::{ReadError, Write};
 
-use crate::command::{FETCHED_MAX, GROUPS_MAX, Share};
+use crate::command::{FETCHED_MAX, GROUPS_MAX, Share, WILLS_MAX};
 use crate::entry::{Batch, Entry, Process};
 use crate::keys;
 use crate::records::NodeRow;
@@ -37,6 +38,7 @@ pub struct Applied {
 const STEP: usize = 1000;
 /// Positions that a command of the leader may need: its own, and one for each will that comes of it.
 const PLACES_OF_STEP: u64 = STEP as u64 + 1;
+const _: () = assert!(WILLS_MAX <= STEP, "each will that is published takes a position");
 /// The same for a command of a broker node: it ends one session at most, has a message for shared subscriptions, or fetches some.
 const PLACES_OF_COMMAND: u64 = 2 + if GROUPS_MAX > FETCHED_MAX { GROUPS_MAX } else { FETCHED_MAX } as u64;
 
@@ -164,13 +166,15 @@ fn perform(
         | Command::Lost(_)
         | Command::Purge(_)
         | Command::Sweep(_)
-        | Command::Discard(_) => Ok(Outcome::Unknown),
+        | Command::Discard(_)
+        | Command::Enable(_)
+        | Command::DecideWills(_) => Ok(Outcome::Unknown),
     }
 }
 
 /// A command that was applied before, and whose answer did not arrive: what came of it.
 fn recall(
-    transaction: &Transaction<'_>,
+    transaction: &mut Transaction<'_>,
     entry: &Bytes,
     origin: Origin,
     command: &Command<'_>,

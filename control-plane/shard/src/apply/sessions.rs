@@ -1,16 +1,13 @@
 //! Sessions whose clients are away, and how sessions end.
 
-use bytes::{Bytes, BytesMut};
-use revoq_message::{Epoch, Message, Tick};
 use revoq_rows::ReadError;
 
-use super::{groups, publishing, subscriptions};
+use super::{groups, subscriptions, wills};
 use crate::keys;
-use crate::records::{ProgressRow, SessionRow, SpokenRow};
+use crate::records::{ProgressRow, SessionRow};
 use crate::transaction::Transaction;
-use crate::{Effect, Position};
 
-/// The connection of a session has ended. Its will is published, or waits; the session waits, or ends.
+/// The connection of a session has ended. Its will fires, or waits; the session waits, or ends.
 pub(super) fn go_away(
     transaction: &mut Transaction<'_>,
     key: &[u8],
@@ -23,7 +20,7 @@ pub(super) fn go_away(
         return end(transaction, key, &session);
     }
     if let Some(will) = session.will.take_if(|will| will.delay_s == 0) {
-        publish_will(transaction, keys::tenant(key)?, &will.message)?;
+        wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
     let (tenant, number) = (keys::tenant(key)?, session.number);
     let progress = transaction.row::<ProgressRow>(&keys::progress(tenant, number))?;
@@ -63,7 +60,7 @@ pub(super) fn come_due(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -
     if has_come(session.will.as_ref().and_then(|will| will.due))
         && let Some(will) = session.will.take()
     {
-        publish_will(transaction, keys::tenant(key)?, &will.message)?;
+        wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
     wait(transaction, key, session);
     Ok(())
@@ -78,7 +75,7 @@ pub(super) fn end(
     let (tenant, number) = (keys::tenant(key)?, session.number);
     leave_indexes(transaction, key, session);
     if let Some(will) = &session.will {
-        publish_will(transaction, tenant, &will.message)?;
+        wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
     for (row, _) in transaction.below(keys::subscriptions(tenant, number), usize::MAX)? {
         subscriptions::remove(transaction, tenant, number, row)?;
@@ -103,22 +100,4 @@ pub(super) fn leave_indexes(transaction: &mut Transaction<'_>, key: &[u8], sessi
     if let Some(due) = session.due {
         transaction.delete(keys::due(due, key));
     }
-}
-
-/// Publishes a will to kept sessions, and has a broker node publish it to the others. Its expiry interval begins now (section
-/// 3.1.3.2.4).
-pub(super) fn publish_will(
-    transaction: &mut Transaction<'_>,
-    tenant: &str,
-    will: &[u8],
-) -> Result<(), ReadError> {
-    let Ok(will) = Message::decode(&mut Bytes::copy_from_slice(will), Epoch(0)) else { return Ok(()) };
-    let mut message = BytesMut::new();
-    will.received_at(Tick(transaction.time)).encode(Epoch(0), &mut message);
-    let (position, message) = (transaction.advance(), message.freeze());
-    publishing::store(transaction, tenant, position, Position::START, &message)?;
-    let since = transaction.time;
-    transaction.put(keys::spoken(position), &SpokenRow { tenant, message: &message, since });
-    transaction.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message });
-    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP, claims, discards, groups, publishing, queues, sessions};
+use super::{STEP, claims, discards, groups, publishing, queues, sessions, wills};
 use crate::Outcome;
 use crate::command::{Command, Purge};
 use crate::entry::Process;
@@ -24,6 +24,11 @@ pub(super) fn perform(
         Command::Purge(what) => purge(transaction, what),
         Command::Sweep(sweep) => queues::sweep(transaction, sweep),
         Command::Discard(discard) => discards::perform(transaction, discard),
+        Command::Enable(rule) => {
+            transaction.mark(keys::enabled(*rule));
+            Ok(Outcome::Done)
+        }
+        Command::DecideWills(decisions) => wills::decide(transaction, decisions),
         _ => Ok(Outcome::Unknown),
     }
 }

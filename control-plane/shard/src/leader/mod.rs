@@ -67,6 +67,11 @@ pub struct Desk {
     handovers: Handovers,
     /// The connection that the command took over whose answer comes next.
     taken_over: Option<(Process, Position)>,
+    /// The pending will that was reported by the command whose answer comes next.
+    pending_will: Option<Position>,
+    /// Answers to claims, by claim. Each waits for the decision on a will of the client's previous connection, which then precedes
+    /// everything that the new one publishes.
+    behind_wills: BTreeMap<Position, (Position, Answer)>,
     /// Grants that leave when the state has come as far as the proof.
     granted: Vec<Granted>,
     proving: Option<Batch>,
@@ -108,6 +113,8 @@ impl Desk {
             fenced: VecDeque::new(),
             handovers: Handovers::default(),
             taken_over: None,
+            pending_will: None,
+            behind_wills: BTreeMap::new(),
             granted: Vec::new(),
             proving: None,
             silent: BTreeMap::new(),
@@ -146,6 +153,7 @@ impl Desk {
         self.silent.insert(stream.process, now);
         self.inbox.forget(&stream.process);
         self.fenced.retain(|(_, answer)| answer.to != stream.process);
+        self.behind_wills.retain(|_, (_, answer)| answer.to != stream.process);
         self.handovers.close(&stream.process).iter().for_each(|answer| self.give(answer));
         self.wanted_by.retain(|_, nodes| {
             nodes.retain(|other| *other != node);
@@ -321,7 +329,7 @@ impl Desk {
     fn handle_effect(&mut self, index: u64, effect: &Effect) {
         match effect {
             Effect::Answer { to: None, number, outcome, .. } => {
-                self.taken_over = None;
+                (self.taken_over, self.pending_will) = (None, None);
                 self.inbox.settle(*number, *outcome);
             }
             Effect::Answer { to: Some(to), number, position, outcome } => {
@@ -349,6 +357,10 @@ impl Desk {
                 self.notify(index, &Down::Members { tenant, filter, members, present });
             }
             Effect::TakenOver { from, claim } => {
+                // A node can only cut a connection whose claim it knows.
+                if let Some((_, answer)) = self.behind_wills.remove(claim) {
+                    self.give(&answer);
+                }
                 if self.process(from.node) == Some(*from) {
                     self.send(from.node, &Down::TakenOver(*claim));
                     self.taken_over = Some((*from, *claim));
@@ -360,6 +372,16 @@ impl Desk {
                 }
             }
             Effect::Will { tenant, position, message } => self.speak(tenant, *position, message),
+            Effect::WillPending(will) => self.pending_will = Some(*will),
+            Effect::WillsDecided(wills) => self.release_behind(wills),
+        }
+    }
+
+    /// Gives the answers that waited for these wills.
+    fn release_behind(&mut self, wills: &[Position]) {
+        let released = self.behind_wills.extract_if(.., |_, (will, _)| wills.contains(will));
+        for (_, (_, answer)) in released.collect::<Vec<_>>() {
+            self.give(&answer);
         }
     }
 
@@ -404,12 +426,16 @@ impl Desk {
     }
 
     fn answer(&mut self, answer: Answer) {
-        let taken_over = self.taken_over.take();
+        let (taken_over, pending_will) = (self.taken_over.take(), self.pending_will.take());
         if self.process(answer.to.node) != Some(answer.to) {
             return;
         }
         if let (Outcome::Claimed { is_present: true, .. }, Some(before)) = (answer.outcome, taken_over) {
             return self.handovers.wait(self.now, before, answer);
+        }
+        if let (Outcome::Claimed { claim, .. }, Some(will)) = (answer.outcome, pending_will) {
+            self.behind_wills.insert(claim, (will, answer));
+            return;
         }
         let Outcome::Subscribed { filter: Some(filter), .. } = answer.outcome else {
             return self.give(&answer);
@@ -470,7 +496,7 @@ impl Desk {
         }
     }
 
-    /// Has the log do something of its own accord: [`Command::Tick`], [`Command::Purge`] or [`Command::Sweep`].
+    /// Has the log do something of its own accord: for example [`Command::Tick`] or [`Command::DecideWills`].
     pub fn command(&mut self, command: &Command<'_>) {
         self.inbox.push_own(command);
     }

@@ -79,7 +79,7 @@ pub fn devices_with(
         *looks = looks.saturating_sub(rows.len());
         let mut last = None;
         for (key, _) in &rows {
-            let (device, other) = names(key, below.len())?;
+            let Client { device, id: other, .. } = keys::client(key)?;
             if other == id {
                 found.push(device.to_owned());
                 if found.len() >= limit {
@@ -98,13 +98,6 @@ pub fn devices_with(
         }
         from = behind(device);
     }
-}
-
-/// Device and client identifier, in the key of a session.
-fn names(key: &[u8], skip: usize) -> Result<(&str, &str), ReadError> {
-    let names = key.get(skip..).and_then(|names| std::str::from_utf8(names).ok());
-    let names = names.and_then(|names| names.split_once('\0'));
-    names.ok_or_else(|| ReadError(format!("key {} names no client", key.escape_ascii())))
 }
 
 /// The session of a client, if it is kept.
@@ -162,13 +155,10 @@ pub fn away_in(
     tenant: &str,
     mut each: impl FnMut(&Client<'_>, Position) -> Result<(), ReadError>,
 ) -> Result<(), ReadError> {
-    let below = keys::sessions(tenant);
-    let skip = below.len();
-    each_below(reader, below, |key, bytes| {
+    each_below(reader, keys::sessions(tenant), |key, bytes| {
         let session: SessionRow = decode_row(key, bytes)?;
         if session.holder.is_none() {
-            let (device, id) = names(key, skip)?;
-            each(&Client { tenant, device, id }, session.number)?;
+            each(&keys::client(key)?, session.number)?;
         }
         Ok(true)
     })

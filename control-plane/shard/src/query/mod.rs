@@ -4,13 +4,14 @@ mod kept;
 mod pages;
 mod retained;
 mod upkeep;
+mod wills;
 
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
 use crate::command::{Client, Exchange};
 use crate::keys;
-pub use crate::records::Sums;
+pub use crate::records::{Author, Sums};
 use crate::records::{FilterRow, GroupRow, ProgressRow, SessionRow, SubscriptionRow};
 use crate::{Position, Process};
 pub use kept::{
@@ -18,7 +19,8 @@ pub use kept::{
 };
 pub use pages::{Page, Waiting, message, page};
 pub use retained::{Content, Retained, retained};
-pub use upkeep::{Unspoken, claims, credentials, is_due, lingering, processes, unspoken};
+pub use upkeep::{Unspoken, claims, credentials, is_due, is_enabled, lingering, processes, unspoken};
+pub use wills::{PendingWill, pending_wills};
 
 /// A session as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]

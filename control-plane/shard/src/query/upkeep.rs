@@ -5,7 +5,7 @@ use revoq_rows::{ReadError, Reader, prefix};
 use super::{each_below, row};
 use crate::keys;
 use crate::records::{FilterRow, ProgressRow, SpokenRow};
-use crate::{Fingerprint, Position, Process};
+use crate::{Fingerprint, Position, Process, Rule};
 
 /// Every process that holds a connection.
 ///
@@ -67,6 +67,14 @@ pub fn unspoken(reader: &dyn Reader, limit: usize) -> Result<Vec<Unspoken>, Read
 pub fn is_due(reader: &dyn Reader, time: u64) -> Result<bool, ReadError> {
     let (from, to) = keys::due_before(time.saturating_add(1));
     Ok(!reader.scan(&from, &to, 1)?.is_empty())
+}
+
+/// Whether a rule is enabled.
+///
+/// # Errors
+/// A row that cannot be read.
+pub fn is_enabled(reader: &dyn Reader, rule: Rule) -> Result<bool, ReadError> {
+    Ok(reader.get(&keys::enabled(rule))?.is_some())
 }
 
 /// Shows every credential that sessions use, with the tenant of each such session, until `each` says no.

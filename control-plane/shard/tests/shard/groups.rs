@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use revoq_mqtt::QoS;
-use revoq_shard::{Command, Effect, Exchange, Outcome, Position, Publish, Session, Share, Subscribe, query};
+use revoq_shard::{
+    Claim, Command, Effect, Exchange, Outcome, Position, Publish, Rule, Session, Share, Subscribe, query,
+};
 
 use crate::random::Random;
 use crate::rig::*;
@@ -89,7 +91,7 @@ fn what_a_member_leaves_goes_to_others_unless_its_client_may_have_it() {
     assert_eq!(rig.read(&one), first, "it was sent with QoS 2");
     assert_eq!(rig.read(&two), format!("{of_two} {rest}"));
     // The session ends: nobody else may have that one.
-    rig.ask(A, Command::Claim(revoq_shard::Claim { clean_start: true, ..claim("1") }));
+    rig.ask(A, Command::Claim(Claim { clean_start: true, ..claim("1") }));
     rig.tick(1);
     assert_eq!(members(&rig), Some((1, 1)));
     assert_eq!(rig.read(&two), format!("{of_two} {rest}"));
@@ -174,4 +176,33 @@ fn nothing_is_lost_or_comes_twice() {
         read(&mut rig, last, &mut got);
         assert_eq!(got, sent, "seed {seed}");
     }
+}
+
+#[test]
+fn an_offline_member_is_found_behind_any_number_of_former_members() {
+    let (mut rig, terms) = (Rig::new(), terms(QoS::AtLeastOnce));
+    let ids: Vec<String> = (0..=1000).map(|number| number.to_string()).collect();
+    let claims: Vec<_> = ids.iter().map(|id| Command::Claim(claim(id))).collect();
+    let subscribe = |outcome| {
+        let Outcome::Claimed { session: number, claim, .. } = outcome else { panic!("{outcome:?}") };
+        let session = Session { tenant: "t", number, claim };
+        Command::Subscribe(Subscribe { session, filter: FILTER, terms: &terms, group: Some(GROUP) })
+    };
+    let subscriptions: Vec<_> = rig.send(A, &claims).into_iter().map(subscribe).collect();
+    rig.send(A, &subscriptions);
+    let last = rig.claim(A, Claim { expiry_s: 1000, ..claim("last") });
+    join(&mut rig, last);
+    while rig.lead(Command::Lost(A)) == Outcome::More {}
+    rig.tick(100);
+    assert_eq!(rig.sums().sessions, 1, "the others have expired");
+    assert_eq!(
+        publish(&mut rig, "lost"),
+        Outcome::Published(false),
+        "as replicas of earlier releases decide"
+    );
+    rig.lead(Command::Enable(Rule::SearchAllMembers));
+    for payload in ["a", "b"] {
+        assert_eq!(publish(&mut rig, payload), Outcome::Published(true));
+    }
+    assert_eq!(rig.read(&last), "a b");
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use revoq_mqtt::QoS;
 use revoq_shard::leader::Desk;
-use revoq_shard::{Command, Down, Items, Outcome, Position};
+use revoq_shard::{Claim, Command, Down, Items, Outcome, Position, Rule, WillDecision, query};
 
 use crate::rig::*;
 
@@ -27,6 +28,23 @@ impl Leader {
         let entry = self.rig.entry(&[(Some(from), number, &encoded(&[command]))]);
         let effects = self.rig.apply(&entry);
         self.desk.handle_applied(self.now, self.rig.index, &effects);
+    }
+
+    /// Applies a command of the leader.
+    fn lead(&mut self, command: Command<'_>) {
+        let entry = self.rig.entry(&[(None, 1, &encoded(&[command]))]);
+        let effects = self.rig.apply(&entry);
+        self.desk.handle_applied(self.now, self.rig.index, &effects);
+    }
+
+    /// A client whose node is lost comes to node B while its will is pending.
+    fn return_behind_will(&mut self) -> Position {
+        let words = message("w", QoS::AtLeastOnce, false, "gone");
+        self.lead(Command::Enable(Rule::AuthorizeWills));
+        self.take(A, 1, Command::Claim(Claim { will: will(&words, 0), ..claim("c") }));
+        self.lead(Command::Lost(A));
+        self.take(B, 1, Command::Claim(claim("c")));
+        query::pending_wills(&self.rig.store, Position::START).expect("the rows are read")[0].position
     }
 
     /// From where on node B is to read a session that it has got; `None`: it was not told.
@@ -87,4 +105,27 @@ fn nor_is_one_whose_stream_has_ended() {
         }
         assert!(leader.told().is_some(), "its stream ended first: {is_before}");
     }
+}
+
+#[test]
+fn a_claim_is_answered_after_the_pending_will_of_its_client_is_decided() {
+    for is_authorized in [true, false] {
+        let mut leader = Leader::new();
+        let will = leader.return_behind_will();
+        assert_eq!(leader.told(), None);
+        leader.take(B, 1, Command::Claim(claim("c")));
+        assert_eq!(leader.told(), None, "also when it is sent again");
+        leader.take(B, 2, Command::Claim(claim("other")));
+        assert!(leader.told().is_some(), "other clients do not wait");
+        leader.lead(Command::DecideWills(vec![WillDecision { will, is_authorized }]));
+        assert!(leader.told().is_some());
+    }
+}
+
+#[test]
+fn a_claim_that_waits_for_a_will_is_answered_when_it_is_taken_over() {
+    let mut leader = Leader::new();
+    leader.return_behind_will();
+    leader.take(A, 2, Command::Claim(claim("c")));
+    assert!(leader.told().is_some());
 }

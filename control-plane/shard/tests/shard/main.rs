@@ -18,3 +18,4 @@ mod retained;
 mod rig;
 mod subscriptions;
 mod upkeep;
+mod wills;

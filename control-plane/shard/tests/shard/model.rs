@@ -101,6 +101,7 @@ impl World {
                 .then(|| random.pick(&[0, 10, 500]))
                 .and_then(|delay_s| will(&message, delay_s)),
             until: None,
+            denied_will: None,
         };
         Sent { bytes: encoded(&[Command::Claim(claim)]), client: Some(client) }
     }

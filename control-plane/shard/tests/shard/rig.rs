@@ -251,6 +251,7 @@ pub(crate) fn claim(id: &str) -> Claim<'_> {
         revision: 0,
         will: None,
         until: None,
+        denied_will: None,
     }
 }
 
@@ -260,7 +261,14 @@ pub(crate) fn will(message: &[u8], delay_s: u32) -> Option<Will<'_>> {
 
 /// The connection breaks.
 pub(crate) fn detach<'b>(client: Client<'b>, session: &Session<'_>) -> Detach<'b> {
-    Detach { client, claim: session.claim, expiry_s: 100, is_will_void: false, streams_opened: 0 }
+    Detach {
+        client,
+        claim: session.claim,
+        expiry_s: 100,
+        is_will_void: false,
+        streams_opened: 0,
+        will_check: None,
+    }
 }
 
 pub(crate) fn message(topic: &str, qos: QoS, retain: bool, payload: &str) -> Vec<u8> {

@@ -1,13 +1,14 @@
-//! A will is in the log once for each connection that ends without DISCONNECT, and never while its client is served under a lease.
+//! A will fires once for each connection that ends without DISCONNECT, and never while its client is served under a lease. It is then
+//! published once, unless it is denied and the log authorizes wills.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_lease::Permitted;
-use revoq_shard::{Command, Effect, Outcome, Position, Process, query};
+use revoq_shard::{Command, Effect, Outcome, Position, Process, Rule, query};
 
 use super::{Invariant, Scene};
 use crate::messages::fact::Fact;
-use crate::messages::letter::number;
+use crate::messages::letter::{number, number_in};
 use crate::messages::log::commands;
 use crate::messages::people;
 
@@ -20,8 +21,14 @@ pub(super) struct Wills {
     left: BTreeMap<Position, Left>,
     /// The last claim of each client id, by tenant and id.
     claims: BTreeMap<(String, String), Position>,
-    /// When a letter was published as a will, ms.
-    published: BTreeMap<u64, u64>,
+    /// When a letter fired as a will, ms.
+    fired: BTreeMap<u64, u64>,
+    /// Every position at which a will became pending.
+    seen: BTreeSet<Position>,
+    /// Letters that have fired and are not published.
+    pending: BTreeSet<u64>,
+    /// An earlier entry has enabled [`Rule::AuthorizeWills`].
+    is_authorizing: bool,
 }
 
 /// A will without delay.
@@ -35,9 +42,32 @@ struct Left {
 }
 
 impl Wills {
-    fn publish(&mut self, letter: u64, time: u64, scene: &Scene<'_>) -> Result<(), String> {
-        if self.published.insert(letter, time).is_some() {
-            return Err(format!("will {letter} is published again"));
+    /// The letter of the will that fires with this effect, if one does.
+    fn follow(&mut self, effect: &Effect, scene: &Scene<'_>) -> Result<Option<u64>, String> {
+        match effect {
+            Effect::WillPending(position) if self.seen.insert(*position) => {
+                let pending = query::pending_wills(&scene.log.rows, Position(position.0 - 1));
+                let pending = pending.expect("rows in memory are read");
+                let will = pending.first().filter(|will| will.position == *position);
+                let letter =
+                    number_in(&will.ok_or_else(|| format!("no will is pending at {position}"))?.message);
+                self.pending.insert(letter);
+                Ok(Some(letter))
+            }
+            Effect::Will { message, .. } => {
+                let letter = number(message);
+                if self.is_authorizing && people::is_will_denied(letter) {
+                    return Err(format!("will {letter} is denied, and is published"));
+                }
+                Ok((!self.pending.remove(&letter)).then_some(letter))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn fire(&mut self, letter: u64, time: u64, scene: &Scene<'_>) -> Result<(), String> {
+        if self.fired.insert(letter, time).is_some() {
+            return Err(format!("will {letter} fires again"));
         }
         for node in scene.nodes.iter().filter(|node| node.permitted(scene.stage) == Permitted::Fresh) {
             let is_its = |link: &&crate::messages::node::Link| {
@@ -68,7 +98,7 @@ impl Wills {
     fn detached(&mut self, detach: &revoq_shard::Detach<'_>, time: u64) -> Result<(), String> {
         let Some(left) = self.left.get_mut(&detach.claim) else { return Ok(()) };
         left.goodbye.get_or_insert(detach.is_will_void);
-        let (taken, published) = (left.taken, self.published.get(&left.letter));
+        let (taken, published) = (left.taken, self.fired.get(&left.letter));
         // What came before the next claim had another cause: its node was lost.
         let is_wrong = taken.is_some_and(|taken| {
             time < taken + GOODBYE && published.is_some_and(|published| *published >= taken)
@@ -121,24 +151,28 @@ impl Invariant for Wills {
         }
         let purges = commands(entry).iter().any(|(_, _, command)| matches!(command, Command::Purge(_)));
         for effect in &applied.effects {
-            let Effect::Will { message, .. } = effect else { continue };
-            let letter = number(message);
-            self.publish(letter, time, scene)?;
+            let Some(letter) = self.follow(effect, scene)? else { continue };
+            self.fire(letter, time, scene)?;
             if purges {
                 // Whatever its client still says comes too late.
                 self.left.retain(|_, left| left.letter != letter);
             }
         }
+        self.is_authorizing |=
+            commands(entry).iter().any(|(_, _, command)| *command == Command::Enable(Rule::AuthorizeWills));
         Ok(())
     }
 
     /// What ended without DISCONNECT left its will.
     fn lacks(&self, _scene: &Scene<'_>) -> Option<String> {
+        if let Some(letter) = self.pending.iter().find(|letter| !people::is_will_denied(**letter)) {
+            return Some(format!("will {letter} is allowed, and was never published"));
+        }
         let is_due = |left: &&Left| match left.goodbye {
             Some(is_goodbye) => !is_goodbye,
             None => left.taken.is_some(),
         };
-        let lacking = |left: &&Left| is_due(left) && !self.published.contains_key(&left.letter);
+        let lacking = |left: &&Left| is_due(left) && !self.fired.contains_key(&left.letter);
         self.left.values().find(lacking).map(|left| format!("{left:?} was never published"))
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use revoq_credentials::StaleGrace;
 use revoq_lease::{Freshness, Now, Permitted};
-use revoq_shard::{Command, Detach, Items, Line, Position, Process, Session, Up};
+use revoq_shard::{Command, Detach, Items, Line, Position, Process, Session, Up, WillCheck};
 
 use super::fact::Fact;
 use super::fault::Fault;
@@ -279,12 +279,19 @@ impl Node {
     }
 
     fn detach(&mut self, client: usize, connect: &Connect, claim: Position, is_will_void: bool) {
+        // It never learns that a will is denied. Others it authorizes, some of them too late to count.
+        let check = |(letter, _): (u64, u32)| match letter % 2 {
+            _ if people::is_will_denied(letter) => WillCheck::Deferred,
+            0 => WillCheck::AuthorizedUntil(u64::MAX),
+            _ => WillCheck::AuthorizedUntil(0),
+        };
         let detach = Detach {
             client: people::name(client),
             claim,
             expiry_s: connect.expiry_s,
             is_will_void,
             streams_opened: 0,
+            will_check: connect.will.filter(|_| !is_will_void).map(check),
         };
         self.command(&Command::Detach(detach), Ask::Nothing);
     }

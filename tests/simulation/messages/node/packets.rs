@@ -62,6 +62,7 @@ impl Node {
             revision: if stage.has(Fault::JudgedTooLate) { u64::MAX } else { self.revision },
             will: will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s }),
             until: None,
+            denied_will: None,
         };
         self.command(&Command::Claim(claim), Ask::Claim { link, client, connect: *connect });
     }

@@ -8,9 +8,10 @@ use revoq_session::{CloseReason, Delivery, SessionState};
 
 use super::Sessions;
 use super::store::Before;
+use super::wills::FiredWill;
 use crate::access::{Entry, Rights, Shut};
 use crate::messages::Subscriptions;
-use crate::messages::shard::{Continued, Held, NotHeld, Wish};
+use crate::messages::shard::{Continued, Held, NotHeld, WillReport, Wish};
 use crate::messages::subscriptions::is_touched;
 
 impl Sessions {
@@ -33,9 +34,10 @@ impl Sessions {
             self.metrics.cuts.of(Shut::TakenOver).inc();
         }
         match claimed.before {
-            Before::Resumed(away) | Before::Ended(away) => away.end(&self.view.load()),
+            Before::Resumed(away) | Before::Ended(away) => away.end(&self.wills),
             Before::Nothing => {}
         }
+        self.wills.settle(entry).await;
         let begun = self.begin(entry, wish, rights).await;
         if begun.is_err() {
             self.store.release(entry);
@@ -57,7 +59,7 @@ impl Sessions {
             subscribed.iter().any(|of| is_touched((&of.filter, &of.terms), names, names))
         };
         if continued.as_ref().is_some_and(is_renamed) {
-            held.end(0, true, 0);
+            held.end(0, WillReport::VOID, 0);
             wish.clean_start = true;
             held = self.shard.claim(entry, &wish).await?;
             continued = held.begin().await?;
@@ -83,16 +85,17 @@ impl Sessions {
         reason: CloseReason,
         is_meaningless: bool,
     ) {
-        let may_publish = reason.will.as_deref().is_some_and(|will| subscriptions.rights.may_publish(will));
-        if reason.will.is_some() && !may_publish {
-            self.metrics.denials.publish.inc();
-        }
+        let is_delayed = reason.will_delay_s > 0 && !is_meaningless;
+        let will = reason.will.map_or(WillReport::VOID, |will| {
+            let will = FiredWill::new((&entry.principal, &entry.client_id), &subscriptions, will);
+            self.wills.report(will, is_delayed, &self.shard)
+        });
         let (expiry_s, streams_opened) =
             reason.session.as_ref().map_or((0, 0), |state| (state.expiry_s(), state.streams_opened()));
         if let Some(state) = &reason.session {
             held.leave(state.unacknowledged());
         }
-        held.end(if is_meaningless { 0 } else { expiry_s }, !may_publish, streams_opened);
+        held.end(if is_meaningless { 0 } else { expiry_s }, will, streams_opened);
         // Behind that: whoever has the client id next comes after it in the log.
         self.store.release(entry);
         // What waits in the log goes to other members by itself. This is what came by way of broker nodes.

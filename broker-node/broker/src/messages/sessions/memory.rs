@@ -207,10 +207,10 @@ impl MemoryStore {
             self.forget(&away, &key);
             return Some(Due::Expired(away));
         }
-        let will = away.will.take()?;
-        let (author, next) = (away.author(), away.due());
+        let will = away.take_will()?;
+        let next = away.due();
         shard.due.insert((next, key));
-        Some(Due::Will(Box::new(author), will.message))
+        Some(Due::Will(Box::new(will)))
     }
 
     fn shard(&self, key: &Key) -> &Mutex<Shard> {

@@ -4,6 +4,7 @@
 mod logged;
 mod memory;
 mod store;
+mod wills;
 
 use std::sync::Arc;
 
@@ -13,12 +14,13 @@ use revoq_session::{CloseReason, Delivery, Message, SessionState};
 
 use super::shard::Shard;
 use super::{Router, Subscriptions};
-use crate::access::{Entry, Renewed, Rights, Shut};
+use crate::access::{Access, Entry, Renewed, Rights, Shut};
 use crate::clock;
 use crate::metrics::Metrics;
 pub(crate) use memory::MemoryStore;
 pub(crate) use store::{Away, Busy, SessionStore, Waiting};
 use store::{Before, DelayedWill, Due};
+use wills::{FiredWill, Wills};
 
 /// Begins sessions, goes on with them, keeps them while their clients are away, and ends them.
 ///
@@ -30,17 +32,19 @@ pub(crate) struct Sessions {
     view: Arc<ArcSwap<View>>,
     metrics: Arc<Metrics>,
     shard: Arc<Shard>,
+    wills: Wills,
 }
 
 impl Sessions {
     pub(crate) fn new(
         store: Box<dyn SessionStore>,
         router: Arc<Router>,
-        view: Arc<ArcSwap<View>>,
+        access: Arc<Access>,
         metrics: Arc<Metrics>,
         shard: Arc<Shard>,
     ) -> Sessions {
-        Sessions { store, router, view, metrics, shard }
+        let (view, wills) = (access.view.clone(), Wills::new(access, metrics.clone()));
+        Sessions { store, router, view, metrics, shard, wills }
     }
 
     /// Makes a registered connection the one of its client id; the one before is cut, and has left when this returns. What is
@@ -55,27 +59,29 @@ impl Sessions {
         if claimed.took_over {
             self.metrics.cuts.of(Shut::TakenOver).inc();
         }
-        match claimed.before {
-            Before::Resumed(away) if away.subscriptions.are_touched(rights.topic_maps()) => {
-                away.end(&self.view.load());
+        let resumed = match claimed.before {
+            Before::Resumed(away) if !away.subscriptions.are_touched(rights.topic_maps()) => Some(away),
+            Before::Resumed(away) | Before::Ended(away) => {
+                away.end(&self.wills);
+                None
             }
-            Before::Resumed(mut away) => {
-                self.metrics.sessions_resumed.inc();
-                away.subscriptions.rights = rights;
-                let (session, told) = away.subscriptions.resume(entry);
-                if let Some(told) = told {
-                    told.await;
-                }
-                return Ok((away.subscriptions, session));
+            Before::Nothing => None,
+        };
+        self.wills.settle(entry).await;
+        if let Some(mut away) = resumed {
+            self.metrics.sessions_resumed.inc();
+            away.subscriptions.rights = rights;
+            let (session, told) = away.subscriptions.resume(entry);
+            if let Some(told) = told {
+                told.await;
             }
-            Before::Ended(away) => away.end(&self.view.load()),
-            Before::Nothing => {}
+            return Ok((away.subscriptions, session));
         }
         let space = self.router.space(&entry.principal.tenant);
         Ok((Subscriptions::new(space, &entry.client_id, rights), None))
     }
 
-    /// The connection has ended: its session waits for its client, or ends too. A will that the client may not publish is not.
+    /// The connection has ended: its session waits for its client, or ends too.
     pub(crate) fn detach(
         &self,
         entry: &Arc<Entry>,
@@ -84,17 +90,13 @@ impl Sessions {
     ) {
         let (view, Entry { principal, client_id, .. }) = (self.view.load(), &**entry);
         let is_meaningless = subscriptions.renew(&view, principal, client_id) == Renewed::Renamed;
-        // The will is judged by what holds now.
-        if subscriptions.rights.renew(&view, principal, client_id) == Renewed::NeedDetails {
-            reason.will = None;
-        }
         if let Some(held) = subscriptions.take_held() {
             return self.detach_logged(entry, subscriptions, *held, reason, is_meaningless);
         }
         let session = reason.session.take();
         match session.filter(|_| !is_meaningless && !self.ends(principal)) {
             Some(state) => self.keep(entry, subscriptions, reason, state),
-            None => self.end(entry, subscriptions, reason.will.as_ref(), reason.transferable),
+            None => self.end(entry, subscriptions, reason.will, reason.transferable),
         }
     }
 
@@ -103,14 +105,15 @@ impl Sessions {
         &self,
         entry: &Arc<Entry>,
         subscriptions: Subscriptions,
-        will: Option<&Arc<Message>>,
+        will: Option<Arc<Message>>,
         transferable: Vec<Delivery>,
     ) {
         let unread = entry.mailbox.close();
-        self.store.release(entry);
         if let Some(will) = will {
-            subscriptions.publish(entry, will);
+            self.wills.fire(FiredWill::new((&entry.principal, &entry.client_id), &subscriptions, will));
         }
+        // After the will, which precedes the next connection of this client id.
+        self.store.release(entry);
         subscriptions.end(transferable.into_iter().chain(unread));
     }
 
@@ -130,7 +133,7 @@ impl Sessions {
         let expires = after(state.expiry_s());
         let will = match reason.will {
             Some(will) if reason.will_delay_s == 0 => {
-                subscriptions.publish(entry, &will);
+                self.wills.fire(FiredWill::new((&entry.principal, &entry.client_id), &subscriptions, will));
                 None
             }
             will => will.map(|message| DelayedWill { message, due: after(reason.will_delay_s) }),
@@ -142,7 +145,7 @@ impl Sessions {
             if not_kept.is_full {
                 self.metrics.limits.sessions.inc();
             }
-            not_kept.away.end(&self.view.load());
+            not_kept.away.end(&self.wills);
         }
         // Kept, then judged: an event that came in between has found it, or is seen here.
         if self.ends(&entry.principal) {
@@ -158,19 +161,23 @@ impl Sessions {
         for away in self.store.discard(of, &|principal| self.ends(principal)) {
             let tenant = &away.principal.tenant;
             tracing::info!(%tenant, revision, "the session of a revoked client is discarded");
-            away.end(&self.view.load());
+            away.end(&self.wills);
         }
     }
 
     /// Does what time brings for sessions whose clients are away: wills, and the end. Never returns.
     pub(crate) async fn run(&self) {
+        tokio::join!(self.expire(), self.wills.run());
+    }
+
+    async fn expire(&self) {
         loop {
             for due in self.store.due().await {
                 match due {
-                    Due::Will(author, message) => author.publish_will(&self.view.load(), &message),
+                    Due::Will(will) => self.wills.fire(*will),
                     Due::Expired(away) => {
                         self.metrics.sessions_expired.inc();
-                        away.end(&self.view.load());
+                        away.end(&self.wills);
                     }
                 }
             }

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use revoq_credentials::{Fingerprint, Principal, View};
+use revoq_credentials::{Fingerprint, Principal};
 use revoq_mqtt::ClientId;
 use revoq_session::Message;
 
-use crate::access::{Entry, Renewed, Rights};
-use crate::clock;
-use crate::messages::{Publisher, Space, Subscriptions};
+use super::wills::{FiredWill, Wills};
+use crate::access::Entry;
+use crate::messages::Subscriptions;
 
 /// Where client ids are claimed, and sessions are while their clients are away, unless the replicated log keeps them: see
 /// [`shard`](crate::messages::shard).
@@ -91,17 +91,8 @@ pub(crate) struct Waiting {
 
 /// What time brings.
 pub(crate) enum Due {
-    Will(Box<Author>, Arc<Message>),
+    Will(Box<FiredWill>),
     Expired(Box<Away>),
-}
-
-/// Who left a will.
-pub(crate) struct Author {
-    principal: Principal,
-    client_id: ClientId,
-    rights: Rights,
-    space: Arc<Space>,
-    publisher: Publisher,
 }
 
 impl Away {
@@ -117,35 +108,17 @@ impl Away {
         self.will.as_ref().map_or(u64::MAX, |will| will.due).min(self.expires)
     }
 
-    pub(super) fn author(&self) -> Author {
-        Author {
-            principal: self.principal.clone(),
-            client_id: self.client_id.clone(),
-            rights: self.subscriptions.rights.clone(),
-            space: self.subscriptions.space().clone(),
-            publisher: self.subscriptions.publisher(),
-        }
+    /// Takes its will out, which is due.
+    pub(super) fn take_will(&mut self) -> Option<FiredWill> {
+        let will = self.will.take()?;
+        Some(FiredWill::new((&self.principal, &self.client_id), &self.subscriptions, will.message))
     }
 
     /// The session ends: its will does not wait any longer ([MQTT-3.1.2-8]).
-    pub(super) fn end(self, view: &View) {
-        if let Some(will) = &self.will {
-            self.author().publish_will(view, &will.message);
+    pub(super) fn end(mut self, wills: &Wills) {
+        if let Some(will) = self.take_will() {
+            wills.fire(will);
         }
         self.subscriptions.end([]);
-    }
-}
-
-impl Author {
-    /// Publishes a will that waited, if the client still may: its expiry interval begins now (section 3.1.3.2.4).
-    pub(super) fn publish_will(mut self, view: &View, will: &Message) {
-        let renewed = self.rights.renew(view, &self.principal, &self.client_id);
-        // Where new policies want to know more of the client than was ever asked, nobody is there to ask for.
-        if renewed == Renewed::NeedDetails || !self.rights.may_publish(will) {
-            return self.space.count_denied_publish();
-        }
-        let will = Arc::new(will.received_at(clock::tick(clock::now())));
-        self.space.show(&will, Some((&self.principal, &self.client_id)));
-        self.space.publish(&will, self.publisher);
     }
 }

@@ -12,7 +12,7 @@ use revoq_routing::stable_hash;
 use revoq_session::{Progress, SessionState};
 use revoq_shard::{
     Claim, Client, Command, Cursor, Detach, Exchange, Fetch, Fingerprint, Outcome, Position, Publish,
-    Session, Stands, Subscribe, Will,
+    Session, Stands, Subscribe, Will, WillCheck,
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -36,6 +36,22 @@ pub(crate) struct Wish {
     pub(crate) revision: u64,
     /// With the seconds for which it waits.
     pub(crate) will: Option<(Arc<Message>, u32)>,
+    /// Whether the client may publish its will at present.
+    pub(crate) is_will_allowed: bool,
+}
+
+/// What the log is told about a will when its connection ends; see [`Detach`].
+#[derive(Clone, Copy)]
+pub(crate) struct WillReport {
+    pub(crate) is_void: bool,
+    pub(crate) check: Option<WillCheck>,
+}
+
+impl WillReport {
+    /// There is no will, or it is not to be published.
+    pub(crate) const VOID: WillReport = WillReport { is_void: true, check: None };
+    /// The connection ended before this node could check its will.
+    const UNCHECKED: WillReport = WillReport { is_void: false, check: None };
 }
 
 /// Why a client id was not claimed.
@@ -68,12 +84,12 @@ pub(crate) struct Held {
     pub(super) asked_s: u32,
     /// What the connection's end says of it.
     expiry_s: u32,
-    is_will_void: bool,
+    will: WillReport,
     streams_opened: u32,
     /// Present where the log keeps the session.
     follower: Option<Arc<Follower>>,
     /// Present where the client was let in before its id was claimed: who waits for that is told how the connection ends.
-    early: Option<oneshot::Sender<bool>>,
+    early: Option<oneshot::Sender<WillReport>>,
 }
 
 /// What goes on of a session: its subscriptions, and its state for the session core.
@@ -137,6 +153,7 @@ impl Shard {
     ) -> oneshot::Receiver<Logged> {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let will = wish.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
+        let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
         let fingerprints = entry.principal.fingerprints().map(|fingerprint| Fingerprint(fingerprint.0));
         let command = Command::Claim(Claim {
             client: client(entry),
@@ -144,7 +161,8 @@ impl Shard {
             expiry_s: wish.expiry_s,
             fingerprints: fingerprints.collect(),
             revision: wish.revision,
-            will: will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s }),
+            will: will.filter(|_| wish.is_will_allowed),
+            denied_will: will.filter(|_| !wish.is_will_allowed),
             until: left.and_then(|left| self.talk.lock().time_after(left)),
         });
         let (tell, told) = oneshot::channel();
@@ -175,7 +193,7 @@ impl Held {
             _ => return Err(NotHeld::Refused),
         };
         // Until the client is let in. A session that it does not know of is not to be there when it comes back.
-        let (expiry_s, is_will_void) = (if is_present { asked_s } else { 0 }, true);
+        let (expiry_s, will) = (if is_present { asked_s } else { 0 }, WillReport::VOID);
         let (streams_opened, follower) = (0, None);
         Ok(Held {
             shard,
@@ -186,7 +204,7 @@ impl Held {
             is_present,
             asked_s,
             expiry_s,
-            is_will_void,
+            will,
             streams_opened,
             follower,
             early: None,
@@ -203,10 +221,7 @@ impl Held {
         let claimant = entry.clone();
         tokio::spawn(async move {
             match claimed.await {
-                Ok(Ok(held)) => {
-                    let is_will_void = end.await.unwrap_or(true);
-                    held.end(0, is_will_void, 0);
-                }
+                Ok(Ok(held)) => held.end(0, end.await.unwrap_or(WillReport::VOID), 0),
                 Ok(Err(_)) => _ = claimant.cut(Shut::Lapsed),
                 Err(_) => {}
             }
@@ -220,7 +235,7 @@ impl Held {
             is_present: false,
             asked_s: 0,
             expiry_s: 0,
-            is_will_void: true,
+            will: WillReport::VOID,
             streams_opened: 0,
             follower: None,
             early: Some(ended),
@@ -256,7 +271,7 @@ impl Held {
     /// The client is let in: from now on its messages come. What there was of its session.
     pub(crate) async fn begin(&mut self) -> Result<Option<Continued>, NotHeld> {
         let resumed = if self.is_present { Some(self.read().await?) } else { None };
-        (self.expiry_s, self.is_will_void) = (self.asked_s, false);
+        (self.expiry_s, self.will) = (self.asked_s, WillReport::UNCHECKED);
         if !self.is_kept() {
             return Ok(None);
         }
@@ -388,17 +403,16 @@ impl Held {
         self.shard.tell(&Command::Progress { session: self.session(), floor, finished, completed });
     }
 
-    /// Gives the client id back when the connection has ended. The session is kept for so long; its will is published unless it is
-    /// void.
-    pub(crate) fn end(mut self, expiry_s: u32, is_will_void: bool, streams_opened: u32) {
-        (self.expiry_s, self.is_will_void, self.streams_opened) = (expiry_s, is_will_void, streams_opened);
+    /// Gives the client id back when the connection has ended. The session is kept for so long.
+    pub(crate) fn end(mut self, expiry_s: u32, will: WillReport, streams_opened: u32) {
+        (self.expiry_s, self.will, self.streams_opened) = (expiry_s, will, streams_opened);
     }
 }
 
 impl Drop for Held {
     fn drop(&mut self) {
         if let Some(early) = self.early.take() {
-            let _ = early.send(self.is_will_void);
+            let _ = early.send(self.will);
             return;
         }
         if let Some(follower) = &self.follower {
@@ -409,7 +423,8 @@ impl Drop for Held {
             client: client(&self.entry),
             claim: self.claim,
             expiry_s: self.expiry_s,
-            is_will_void: self.is_will_void,
+            is_will_void: self.will.is_void,
+            will_check: self.will.check,
             streams_opened: self.streams_opened,
         }));
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use revoq_credentials::TenantName;
+use revoq_credentials::will::WillDenial;
 use revoq_message::Message;
 use revoq_mqtt::PACKET_SIZE_MAX;
 use revoq_proto::v1::MessagesFrame;
@@ -122,6 +123,11 @@ impl Shard {
         let (Ok(tenant), Some(will)) = (tenant.parse::<TenantName>(), self.epoch.decode(will)) else {
             return tracing::error!(tenant, "the log sent a will that cannot be read");
         };
+        // Until the log authorizes wills, it passes on whatever a node of an earlier release stored.
+        if will.topic().is_system() {
+            self.metrics.dropped_wills(WillDenial::ReservedTopic).inc();
+            return self.tell(&Command::Spoken(position));
+        }
         let standing = if will.retain() { position } else { Position::START };
         let space = self.router.space(&tenant);
         let groups = space.kept_groups(&will, 0);

@@ -43,7 +43,7 @@ use super::mesh::Mesh;
 use super::{ClusterEpoch, Router, Space};
 use crate::clock;
 use crate::metrics::Metrics;
-pub(crate) use claims::{Continued, Held, NotHeld, Wish};
+pub(crate) use claims::{Continued, Held, NotHeld, WillReport, Wish};
 pub(crate) use follower::Follower;
 pub(crate) use outflow::{Outflow, Verdict};
 use pages::Pages;
@@ -162,6 +162,11 @@ impl Shard {
         }
         // Whoever asked may be gone.
         let _ = tell.send(logged);
+    }
+
+    /// The log's time after `wait`, in ms, or somewhat earlier. `None` until the leader has granted a lease.
+    pub(crate) fn time_after(&self, wait: Duration) -> Option<u64> {
+        self.talk.lock().time_after(wait)
     }
 
     /// Whether clients may go on to publish what the log is to have.

@@ -17,7 +17,7 @@ use tracing::{debug, warn};
 
 use super::reads::{self, Filters, Look};
 use super::streams::{Arrivals, Heard, Link};
-use super::{Backing, Chore, LIMITS, Published, frames, purges};
+use super::{Backing, Chore, LIMITS, Published, frames, purges, rules, wills};
 use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::lease::moment;
@@ -53,7 +53,7 @@ enum News {
     Looked(Result<Look, Error>),
     /// What each tenant has.
     Swept(Result<Vec<Sums>, Error>),
-    /// The credentials are not followed any more.
+    /// A task that issues chores has ended.
     Followed(Result<(), Error>),
 }
 
@@ -78,6 +78,10 @@ pub(super) struct Driver {
     /// By the number of the node.
     served: BTreeMap<u64, Served>,
     chores: (mpsc::Sender<Chore>, mpsc::Receiver<Chore>),
+    /// Chores that do not queue behind the others: connections wait for the decisions on wills.
+    urgent_chores: mpsc::Receiver<Chore>,
+    /// Notified when a will becomes pending.
+    will_fired: Arc<Notify>,
     news: JoinSet<News>,
     announcing: Arc<Semaphore>,
     is_looking: bool,
@@ -107,6 +111,11 @@ impl Driver {
         let chores = mpsc::channel(CHORES_MAX);
         let mut news = JoinSet::new();
         news.spawn(purges::follow(Arc::clone(&backing), chores.0.clone()).map(News::Followed));
+        let ((urgent, urgent_chores), will_fired) = (mpsc::channel(1), Arc::new(Notify::new()));
+        news.spawn(rules::enable(Arc::clone(&backing), urgent.clone()).map(News::Followed));
+        news.spawn(
+            wills::authorize(Arc::clone(&backing), Arc::clone(&will_fired), urgent).map(News::Followed),
+        );
         Ok(Driver {
             backing,
             term,
@@ -115,6 +124,8 @@ impl Driver {
             applied,
             served: BTreeMap::new(),
             chores,
+            urgent_chores,
+            will_fired,
             news,
             announcing: Arc::new(Semaphore::new(ANNOUNCED_AT_ONCE)),
             is_looking: false,
@@ -143,6 +154,10 @@ impl Driver {
                     self.handle_heard(heard);
                 }
                 Some(chore) = self.chores.1.recv(), if self.desk.chores() < CHORES_MAX => {
+                    self.desk.command(&chore.command());
+                }
+                // The ordinary chores and a tick leave room for these.
+                Some(chore) = self.urgent_chores.recv(), if self.desk.chores() < 2 * CHORES_MAX => {
                     self.desk.command(&chore.command());
                 }
                 () = arrivals.room.notified() => {}
@@ -218,6 +233,9 @@ impl Driver {
         for (index, effects) in entries.iter().filter(|(index, _)| *index > self.applied) {
             self.desk.handle_applied(now, *index, effects);
             let is_answer = |effect: &&Effect| matches!(effect, Effect::Answer { to: Some(_), .. });
+            if effects.iter().any(|effect| matches!(effect, Effect::WillPending(_))) {
+                self.will_fired.notify_one();
+            }
             figures.entries.inc();
             figures.commands.inc_by(effects.iter().filter(is_answer).count() as u64);
         }

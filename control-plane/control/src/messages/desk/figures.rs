@@ -3,8 +3,10 @@
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use revoq_credentials::will::WillDenial;
 use revoq_shard::query::Sums;
 
 /// What the leader of messages counts. Handles, cheap to clone.
@@ -13,6 +15,7 @@ pub(crate) struct Figures {
     pub(super) entries: Counter<u64, AtomicU64>,
     pub(super) commands: Counter<u64, AtomicU64>,
     pub(super) streams: Gauge<i64, AtomicI64>,
+    dropped_wills: Family<[(&'static str, &'static str); 1], Counter>,
     /// What all tenants have, as the state says.
     stored: [Gauge<i64, AtomicI64>; STORED.len()],
 }
@@ -30,7 +33,7 @@ const STORED: [(&str, &str, Count); 5] = [
 
 impl Figures {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let Figures { entries, commands, streams, stored } = self;
+        let Figures { entries, commands, streams, dropped_wills, stored } = self;
         registry.register("messages_entries", "Entries of messages applied while leading", entries.clone());
         registry.register(
             "messages_commands",
@@ -42,9 +45,22 @@ impl Figures {
             "Broker nodes served as the leader of messages",
             streams.clone(),
         );
+        registry.register(
+            "messages_dropped_wills",
+            "Wills that were not authorized when they fired, while leading",
+            dropped_wills.clone(),
+        );
+        for denial in WillDenial::ALL {
+            // Exported from the start, at zero.
+            self.dropped_wills(denial);
+        }
         for ((name, help, _), gauge) in STORED.iter().zip(stored) {
             registry.register(*name, *help, gauge.clone());
         }
+    }
+
+    pub(super) fn dropped_wills(&self, denial: WillDenial) -> Counter {
+        self.dropped_wills.get_or_create(&[("cause", denial.name())]).clone()
     }
 
     /// What all tenants have together.

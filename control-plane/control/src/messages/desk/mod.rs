@@ -15,13 +15,15 @@ mod figures;
 mod frames;
 mod purges;
 mod reads;
+mod rules;
 mod streams;
+mod wills;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_shard::{Command, Discard, Limits, Position, Purge, Sweep};
+use revoq_shard::{Command, Discard, Limits, Position, Purge, Rule, Sweep, WillDecision};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -55,7 +57,7 @@ pub(super) struct Backing {
     pub(super) plane: Arc<Plane>,
 }
 
-/// A command of the leader's own that can wait.
+/// A command of the leader's own.
 enum Chore {
     Purge(Purge),
     Sweep {
@@ -66,8 +68,9 @@ enum Chore {
     /// The tenant is no more.
     Forget {
         tenant: String,
-        until: Position,
     },
+    Enable(Rule),
+    DecideWills(Vec<WillDecision>),
 }
 
 impl Chore {
@@ -77,7 +80,12 @@ impl Chore {
             Chore::Sweep { tenant, filter, until } => {
                 Command::Sweep(Sweep { tenant, filter: *filter, until: *until })
             }
-            Chore::Forget { tenant, until } => Command::Discard(Discard::Tenant { tenant, until: *until }),
+            // Tenant names are never reused, so rows that arrive meanwhile are the deleted tenant's too.
+            Chore::Forget { tenant } => {
+                Command::Discard(Discard::Tenant { tenant, until: Position(u64::MAX) })
+            }
+            Chore::Enable(rule) => Command::Enable(*rule),
+            Chore::DecideWills(decisions) => Command::DecideWills(decisions.clone()),
         }
     }
 }
@@ -122,5 +130,45 @@ async fn lead(backing: &Arc<Backing>, term: u64, arrivals: &mut Arrivals) -> Res
 fn refuse(heard: Heard) {
     if let Heard::Opened(_, link) = heard {
         link.end(Status::failed_precondition("this replica does not lead"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use revoq_rows::MemoryStore;
+    use revoq_shard::{Batch, Claim, Client, Effect, Entry, Outcome, Process, query};
+
+    use super::*;
+
+    /// Returns whether the command has more to do.
+    fn apply(rows: &mut MemoryStore, index: u64, from: Option<Process>, command: &Command<'_>) -> bool {
+        let mut commands = Vec::new();
+        command.encode(&mut commands);
+        let batches = vec![Batch { from, first: 1, commands: &commands }];
+        let entry = Entry { time: 0, limits: LIMITS, batches }.encode().into();
+        let applied = revoq_shard::apply(rows, index, &entry).expect("rows in memory are read");
+        rows.commit(&applied.writes);
+        applied.effects.iter().any(|effect| matches!(effect, Effect::Answer { outcome: Outcome::More, .. }))
+    }
+
+    #[test]
+    fn a_session_that_arrives_late_does_not_stop_the_removal_of_a_tenant() {
+        let (mut rows, process) = (MemoryStore::new(), Process { node: 1, incarnation: [1; 16] });
+        let forget = Chore::Forget { tenant: "gone".to_owned() };
+        let claim = Claim {
+            client: Client { tenant: "gone", device: "", id: "late" },
+            clean_start: false,
+            expiry_s: 100,
+            fingerprints: Vec::new(),
+            revision: 0,
+            will: None,
+            until: None,
+            denied_will: None,
+        };
+        apply(&mut rows, 1, None, &Command::Greet(process));
+        apply(&mut rows, 2, Some(process), &Command::Claim(claim));
+        assert_eq!(query::tenants(&rows), Ok(vec!["gone".to_owned()]));
+        assert!((3..10).any(|index| !apply(&mut rows, index, None, &forget.command())), "it finishes");
+        assert_eq!(query::tenants(&rows), Ok(Vec::new()));
     }
 }

@@ -7,7 +7,7 @@ use futures_util::StreamExt as _;
 use revoq_consensus::Group;
 use revoq_credentials::{AuthorityView, Change, Event, Fingerprint, TenantName, query};
 use revoq_rows::{ReadError, Reader};
-use revoq_shard::{Position, Purge};
+use revoq_shard::Purge;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
@@ -34,7 +34,8 @@ pub(super) async fn follow(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -
     let lately = backing.plane.leases.lease() + AGAIN;
     let since = backing.plane.clock.stamp().0.saturating_sub(millis(lately));
     let mut after = revision_before(&backing.plane.group, since)?;
-    let mut later = None;
+    // The previous leader may have stopped partway through a purge that began before that.
+    let mut later = Some(Instant::now());
     loop {
         let mut events = std::pin::pin!(backing.plane.events(after));
         loop {
@@ -54,9 +55,8 @@ pub(super) async fn follow(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -
         }
         // Some are not to be had, so anything may have ended.
         after = backing.plane.stale_read()?.applied();
-        if !look_at_all(&backing, &chores).await? {
-            later = Some(Instant::now() + LATER);
-        }
+        look_at_all(&backing, &chores).await?;
+        later = Some(Instant::now() + backing.plane.leases.lease() + LATER);
     }
 }
 
@@ -117,11 +117,7 @@ async fn look_at_all(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) -> Re
 /// Has everything taken out that tenants have left which are no more.
 async fn forget_tenants(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) -> Result<(), Error> {
     let group = backing.group.clone();
-    let (until, tenants) = off_the_workers(move || {
-        let reader = group.reader()?;
-        Ok((Position::end_of(reader.applied()), revoq_shard::query::tenants(&reader)?))
-    })
-    .await?;
+    let tenants = off_the_workers(move || Ok(revoq_shard::query::tenants(&group.reader()?)?)).await?;
     // What is read now is newer than all of that: a tenant that is not there is gone.
     let state = backing.plane.read().await?;
     let gone = off_the_workers(move || {
@@ -137,7 +133,7 @@ async fn forget_tenants(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) ->
     });
     for tenant in gone.await? {
         // As in `send`.
-        let _ = chores.send(Chore::Forget { tenant, until }).await;
+        let _ = chores.send(Chore::Forget { tenant }).await;
     }
     Ok(())
 }

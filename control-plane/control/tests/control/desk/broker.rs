@@ -220,6 +220,7 @@ pub(crate) fn claim<'b>(id: &'b str, fingerprints: &[Fingerprint], will: Option<
         revision: 0,
         will: will.map(|message| Will { message, delay_s: 0 }),
         until: None,
+        denied_will: None,
     }
 }
 

@@ -264,3 +264,25 @@ async fn a_deleted_tenant_leaves_nothing() -> Result<()> {
     replicas.stop().await;
     Ok(())
 }
+
+/// No recent event names these rows, as when a purge outlasts the leader that began it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_purges_what_its_predecessor_left() -> Result<()> {
+    let mut replicas = Replicas::start(1).await?;
+    found(&replicas).await?;
+    let mut broker = Broker::join(&replicas, 1, "b1").await?;
+    for tenant in ["gone", TENANT] {
+        let client = Client { tenant, device: "", id: "c" };
+        broker.ask(&Command::Claim(Claim { client, ..claim("c", &[], None) })).await?;
+    }
+    drop(broker);
+    replicas.stop().await;
+    replicas.start_again().await?;
+    until("only the existing tenant has rows", async || {
+        let Some(log) = replicas.get(0).messages() else { return Ok(None) };
+        Ok((query::tenants(&log.reader()?)? == [TENANT]).then_some(()))
+    })
+    .await?;
+    replicas.stop().await;
+    Ok(())
+}

@@ -1,0 +1,54 @@
+//! Enables the rules of the message log, each as soon as every node knows it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_credentials::{Feature, Operation};
+use revoq_rows::Reader as _;
+use revoq_shard::{Rule, query};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tracing::{debug, info};
+
+use super::{Backing, Chore};
+use crate::error::Error;
+use crate::plane::{ACTOR, Plane};
+
+/// A feature in use keeps out the nodes that would diverge under its rule.
+const RULES: [(Rule, Feature); 2] =
+    [(Rule::AuthorizeWills, Feature::WillAuthorization), (Rule::SearchAllMembers, Feature::MemberSearch)];
+/// How often a log that has never served a broker node is checked.
+const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
+/// How often the nodes of a cluster that is being upgraded are queried.
+const UPGRADE_POLL: Duration = Duration::from_secs(1);
+
+/// Returns when every rule is enabled or on its way into the log.
+///
+/// # Errors
+/// The state cannot be read.
+pub(super) async fn enable(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -> Result<(), Error> {
+    // The first row must be a broker node's: with any row the group counts as bootstrapped, however few replicas vote in it.
+    while backing.group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
+        sleep(BOOTSTRAP_POLL).await;
+    }
+    for (rule, feature) in RULES {
+        if query::is_enabled(&backing.group.reader()?, rule)? {
+            continue;
+        }
+        while let Err(error) = put_in_use(&backing.plane, feature).await {
+            debug!(%feature, %error, "a feature of the message log is not enabled yet");
+            sleep(UPGRADE_POLL).await;
+        }
+        info!(%feature, "enabling a feature of the message log");
+        // If the driver has stopped, the next leader does this.
+        let _ = chores.send(Chore::Enable(rule)).await;
+    }
+    Ok(())
+}
+
+async fn put_in_use(plane: &Plane, feature: Feature) -> Result<(), Error> {
+    if !plane.is_in_use(feature) {
+        plane.propose(ACTOR, Operation::UseFeature { name: feature.name().to_owned() }).await??;
+    }
+    Ok(())
+}

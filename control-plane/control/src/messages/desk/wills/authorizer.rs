@@ -1,0 +1,143 @@
+//! Whether the client that left a will may publish it, by one revision of the credential state.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use revoq_credentials::policy::Value;
+use revoq_credentials::will::{self, WillDenial};
+use revoq_credentials::{
+    AuthorityView, Certificate, Change, Credential, DeviceName, Fingerprint, Millis, Password, Policies,
+    Principal, Revision, Rules, Secret, SecretKind, Subject, TenantName, Token, Username, Verdict, View,
+    query,
+};
+use revoq_rows::{ReadError, Reader};
+use revoq_shard::query::{Author, PendingWill};
+
+use crate::operations::Details;
+
+/// Authorizes a batch of wills. It reads each tenant's state once.
+pub(super) struct Authorizer<'a> {
+    state: &'a dyn Reader,
+    now: Millis,
+    tenants: BTreeMap<TenantName, (View, Policies)>,
+}
+
+/// The author of a will, as far as the credential state still knows it.
+struct Client<'a> {
+    tenant: &'a TenantName,
+    device: Option<DeviceName>,
+    id: &'a str,
+    certificate: Option<Certificate>,
+    password: Option<Password>,
+    token: Option<Token>,
+    /// One of its credentials is in the denied set.
+    is_denied: bool,
+}
+
+impl<'a> Authorizer<'a> {
+    pub(super) fn new(state: &'a dyn Reader, now: Millis) -> Authorizer<'a> {
+        Authorizer { state, now, tenants: BTreeMap::new() }
+    }
+
+    /// The inner result is the verdict.
+    pub(super) fn authorize(&mut self, will: &PendingWill) -> Result<Result<(), WillDenial>, ReadError> {
+        let Ok(tenant) = will.tenant.parse::<TenantName>() else { return Ok(Err(WillDenial::Undecidable)) };
+        let state = self.state;
+        let (view, policies) = match self.tenants.entry(tenant.clone()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                new.insert((view_of(state, &tenant)?, query::policies_in_force(state, &tenant)?))
+            }
+        };
+        let client = will.author.as_ref().map(|author| Client::read(state, &tenant, author));
+        let client = client.transpose()?.flatten();
+        let is_admitted = client.as_ref().map(|client| client.is_admitted(view, self.now));
+        let (topic, qos, retain) = (will.message.topic(), will.message.qos().into(), will.message.retain());
+        let checked = will::check(view, &tenant, topic, is_admitted);
+        if checked.is_err() || !policies.are_in_force() {
+            return Ok(checked);
+        }
+        let rules = client.map(|client| client.rules(state, policies)).transpose()?.flatten();
+        Ok(match rules.map(|rules| rules.publish(topic.as_bytes(), qos, retain).allowed) {
+            Some(true) => Ok(()),
+            Some(false) => Err(WillDenial::Policy),
+            None => Err(WillDenial::Undecidable),
+        })
+    }
+}
+
+/// The settings, the tenant and its authorities.
+fn view_of(state: &dyn Reader, name: &TenantName) -> Result<View, ReadError> {
+    let settings = query::settings(state)?;
+    let settings = settings.iter().map(|(key, value)| Change::Setting { key: key.to_owned(), value });
+    let tenant = query::tenant(state, name)?.map(|tenant| Change::Tenant {
+        name: tenant.name,
+        state: tenant.status.state,
+        created: tenant.created,
+    });
+    let authorities = query::list_authorities(state, name)?;
+    let authorities = authorities.iter().map(|authority| Change::Authority(AuthorityView::from(authority)));
+    Ok(View::from_snapshot(Revision(0), settings.chain(tenant).chain(authorities)))
+}
+
+impl<'a> Client<'a> {
+    /// `None`: the stored device name is not valid.
+    fn read(
+        state: &dyn Reader,
+        tenant: &'a TenantName,
+        author: &'a Author,
+    ) -> Result<Option<Client<'a>>, ReadError> {
+        let device = Some(&author.device).filter(|name| !name.is_empty()).map(|name| name.parse());
+        let Ok(device) = device.transpose() else { return Ok(None) };
+        let (mut certificate, mut password, mut token, mut is_denied) = (None, None, None, false);
+        for fingerprint in author.fingerprints.iter().map(|fingerprint| Fingerprint(fingerprint.0)) {
+            certificate = certificate.or(query::certificate_by_fingerprint(state, &fingerprint)?);
+            password = password.or(query::password_by_fingerprint(state, &fingerprint)?);
+            token = token.or(query::token(state, &fingerprint)?);
+            is_denied |= query::denied(state, &fingerprint)?.is_some();
+        }
+        Ok(Some(Client { tenant, device, id: &author.client_id, certificate, password, token, is_denied }))
+    }
+
+    /// Whether a broker node would accept its credentials now.
+    fn is_admitted(&self, view: &View, now: Millis) -> bool {
+        let credential =
+            self.certificate.as_ref().map_or(Credential::Anonymous, |of| Credential::Certificate {
+                fingerprint: of.fingerprint,
+                twin: None,
+                authority: of.authority.clone(),
+                not_after: of.not_after,
+            });
+        let secret = |kind, fingerprint, not_after| Secret { kind, fingerprint, not_after };
+        let password = self.password.as_ref().map(|of| secret(SecretKind::Password, of.fingerprint, None));
+        let token = self.token.as_ref().map(|of| secret(SecretKind::Token, of.fingerprint, of.not_after));
+        let (tenant, device) = (self.tenant.clone(), self.device.clone());
+        let principal = Principal { tenant, device, credential, secret: password.or(token) };
+        let is_deleted = principal.device.is_some() && principal.shown().next().is_none();
+        !self.is_denied && !is_deleted && view.verdict(&principal, now) == Verdict::Allow
+    }
+
+    /// `None`: its policies may depend on the labels of a device that is deleted. What a deleted credential said is unset, and
+    /// [`Rules`] fail closed on that.
+    fn rules(&self, state: &dyn Reader, policies: &Policies) -> Result<Option<Rules>, ReadError> {
+        let details = match self.device.as_ref().filter(|device| policies.need_details(device)) {
+            None => Details::default(),
+            Some(device) if query::device(state, self.tenant, device)?.is_none() => return Ok(None),
+            Some(device) => {
+                Details::of(state, self.tenant, device, self.certificate.as_ref(), self.password.as_ref())?
+            }
+        };
+        let username = details.username.as_ref().map(Username::as_str);
+        let subject = Subject {
+            device: self.device.as_ref().map(DeviceName::as_str).into(),
+            client_id: Value::Known(self.id),
+            username: if self.token.is_some() { Value::Secret } else { username.into() },
+            tenant: Value::Known(self.tenant.as_str()),
+            labels: &details.labels,
+            certificate_name: details.common_name.as_deref().into(),
+            certificate_uri: details.uri.as_deref().into(),
+        };
+        let of_client = policies.of(self.device.as_ref(), &details.labels);
+        Ok(Some(Rules::compile(of_client.iter().flat_map(|(_, policy)| policy.statements()), &subject)))
+    }
+}

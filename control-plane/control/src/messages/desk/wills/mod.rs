@@ -1,0 +1,75 @@
+//! Driver: authorizes the wills that are pending in the message log.
+//!
+//! The credential state is read behind a read barrier, after the wills have fired. It therefore contains every change that was
+//! committed by then, which includes every change whose fence has completed.
+
+mod authorizer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_shard::query::{self, PendingWill};
+use revoq_shard::{Position, WillDecision};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::sleep;
+use tracing::debug;
+
+use super::{Backing, Chore};
+use crate::blocking::off_the_workers;
+use crate::error::Error;
+use authorizer::Authorizer;
+
+/// The pause after the credential state was unavailable. Wills stay pending meanwhile.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Decides each pending will, starting with those that earlier leaders left. `fired` is notified when there is a new one.
+///
+/// # Errors
+/// The message log cannot be read. Otherwise it ends with the driver.
+pub(super) async fn authorize(
+    backing: Arc<Backing>,
+    fired: Arc<Notify>,
+    chores: mpsc::Sender<Chore>,
+) -> Result<(), Error> {
+    let mut after = Position::START;
+    // Room first, so that a decision does not age in the channel.
+    while let Ok(room) = chores.reserve().await {
+        let group = backing.group.clone();
+        let wills = off_the_workers(move || Ok(query::pending_wills(&group.reader()?, after)?)).await?;
+        let Some(last) = wills.last().map(|will| will.position) else {
+            drop(room);
+            fired.notified().await;
+            continue;
+        };
+        match decide(&backing, wills).await {
+            Ok(decisions) => {
+                room.send(Chore::DecideWills(decisions));
+                after = last;
+            }
+            Err(error) => {
+                debug!(%error, "wills cannot be authorized yet");
+                sleep(RETRY).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn decide(backing: &Backing, wills: Vec<PendingWill>) -> Result<Vec<WillDecision>, Error> {
+    let (state, now) = (backing.plane.read().await?, backing.plane.clock.now());
+    let figures = backing.plane.counts().messages.clone();
+    off_the_workers(move || {
+        let mut authorizer = Authorizer::new(&state, now);
+        let verdicts = wills.iter().map(|will| authorizer.authorize(will)).collect::<Result<Vec<_>, _>>()?;
+        let mut decisions = Vec::with_capacity(wills.len());
+        for (will, verdict) in wills.iter().zip(verdicts) {
+            if let Err(denial) = verdict {
+                debug!(tenant = will.tenant, cause = denial.name(), "a will is dropped");
+                figures.dropped_wills(denial).inc();
+            }
+            decisions.push(WillDecision { will: will.position, is_authorized: verdict.is_ok() });
+        }
+        Ok(decisions)
+    })
+    .await
+}

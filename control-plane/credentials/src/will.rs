@@ -1,0 +1,57 @@
+//! Authorization of wills.
+//!
+//! A will is a PUBLISH on behalf of a client that is gone, and is authorized when it fires. Broker nodes and the leader of the message
+//! log both do that: first [`check`], then the client's policies.
+
+use revoq_mqtt::Topic;
+
+use crate::names::TenantName;
+use crate::view::View;
+
+/// Why a will is dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum WillDenial {
+    /// No client may publish to its topic.
+    ReservedTopic,
+    /// The client's credential is denied and `will_on_cut` is off, or its tenant is deleted.
+    Credential,
+    /// The client's policies do not allow the PUBLISH.
+    Policy,
+    /// The decision depends on something about the client that is no longer known.
+    Undecidable,
+}
+
+impl WillDenial {
+    /// Every cause.
+    pub const ALL: [WillDenial; 4] =
+        [WillDenial::ReservedTopic, WillDenial::Credential, WillDenial::Policy, WillDenial::Undecidable];
+
+    /// Its name in metrics and logs.
+    pub fn name(self) -> &'static str {
+        match self {
+            WillDenial::ReservedTopic => "reserved_topic",
+            WillDenial::Credential => "credential",
+            WillDenial::Policy => "policy",
+            WillDenial::Undecidable => "undecidable",
+        }
+    }
+}
+
+/// Everything except the policies. `is_admitted` is whether the client's credentials would be accepted now; `None` if that is unknown.
+pub fn check(
+    view: &View,
+    tenant: &TenantName,
+    topic: &Topic,
+    is_admitted: Option<bool>,
+) -> Result<(), WillDenial> {
+    if topic.is_system() {
+        return Err(WillDenial::ReservedTopic);
+    }
+    // A deleted tenant has no policies, which would otherwise allow everything.
+    view.tenant(tenant).ok_or(WillDenial::Credential)?;
+    match (view.settings().will_on_cut, is_admitted) {
+        (true, _) | (false, Some(true)) => Ok(()),
+        (false, Some(false)) => Err(WillDenial::Credential),
+        (false, None) => Err(WillDenial::Undecidable),
+    }
+}

@@ -1,0 +1,112 @@
+//! Wills, from the moment they fire until they are published or dropped.
+//!
+//! Whether a client may publish depends on the state of another Raft group, which `apply` must not read. So a will that fires
+//! becomes *pending*, and the leader commits its decision as a command.
+
+use bytes::{Bytes, BytesMut};
+use revoq_message::{Epoch, Message, Tick};
+use revoq_rows::ReadError;
+
+use super::publishing;
+use crate::records::{Author, PendingWillRow, SpokenRow};
+use crate::transaction::Transaction;
+use crate::{Client, Effect, Fingerprint, Outcome, Position, Rule, WILLS_MAX, WillDecision, keys};
+
+/// The client of the session with this key.
+pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<Author, ReadError> {
+    let Client { device, id, .. } = keys::client(session)?;
+    Ok(Author { device: device.to_owned(), client_id: id.to_owned(), fingerprints: fingerprints.to_vec() })
+}
+
+/// The will of the session with this key is due.
+pub(super) fn fire(
+    transaction: &mut Transaction<'_>,
+    session: &[u8],
+    fingerprints: &[Fingerprint],
+    will: &[u8],
+) -> Result<(), ReadError> {
+    fire_as(transaction, keys::tenant(session)?, Some(author(session, fingerprints)?), will)
+}
+
+/// A will is due. It takes one position, whether it is published or becomes pending.
+pub(super) fn fire_as(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    author: Option<Author>,
+    will: &[u8],
+) -> Result<(), ReadError> {
+    if !transaction.is_enabled(Rule::AuthorizeWills)? {
+        return publish(transaction, tenant, will);
+    }
+    if decode(will).is_none() {
+        return Ok(());
+    }
+    let position = transaction.advance();
+    let row = PendingWillRow { tenant: tenant.to_owned(), author, message: will.to_vec() };
+    if let Some(latest) = latest_key(&row) {
+        transaction.put(latest, &position);
+    }
+    transaction.put(keys::pending_will(position), &row);
+    transaction.effects.push(Effect::WillPending(position));
+    Ok(())
+}
+
+/// Tells the leader if a client that claims its id has a pending will, which must precede what the new connection publishes.
+pub(super) fn report_pending(
+    transaction: &mut Transaction<'_>,
+    client: &Client<'_>,
+) -> Result<(), ReadError> {
+    let pending = transaction.row(&keys::latest_pending_will(client))?;
+    transaction.effects.extend(pending.map(Effect::WillPending));
+    Ok(())
+}
+
+/// Only the first decision on a will counts: a new leader may repeat its predecessor's.
+pub(super) fn decide(
+    transaction: &mut Transaction<'_>,
+    decisions: &[WillDecision],
+) -> Result<Outcome, ReadError> {
+    if decisions.len() > WILLS_MAX {
+        return Ok(Outcome::Unknown);
+    }
+    let mut decided = Vec::new();
+    for WillDecision { will, is_authorized } in decisions {
+        let key = keys::pending_will(*will);
+        let Some(row) = transaction.row::<PendingWillRow>(&key)? else { continue };
+        transaction.delete(key);
+        if let Some(latest) = latest_key(&row)
+            && transaction.row(&latest)? == Some(*will)
+        {
+            transaction.delete(latest);
+        }
+        if *is_authorized {
+            publish(transaction, &row.tenant, &row.message)?;
+        }
+        decided.push(*will);
+    }
+    transaction.effects.push(Effect::WillsDecided(decided));
+    Ok(Outcome::Done)
+}
+
+/// Publishes a will to persistent sessions, and has a broker node publish it to the others. Its expiry interval begins now (MQTT 5.0
+/// section 3.1.3.2.4).
+pub(super) fn publish(transaction: &mut Transaction<'_>, tenant: &str, will: &[u8]) -> Result<(), ReadError> {
+    let Some(will) = decode(will) else { return Ok(()) };
+    let mut message = BytesMut::new();
+    will.received_at(Tick(transaction.time)).encode(Epoch(0), &mut message);
+    let (position, message) = (transaction.advance(), message.freeze());
+    publishing::store(transaction, tenant, position, Position::START, &message)?;
+    let since = transaction.time;
+    transaction.put(keys::spoken(position), &SpokenRow { tenant, message: &message, since });
+    transaction.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message });
+    Ok(())
+}
+
+fn decode(will: &[u8]) -> Option<Message> {
+    Message::decode(&mut Bytes::copy_from_slice(will), Epoch(0)).ok()
+}
+
+fn latest_key(row: &PendingWillRow) -> Option<Vec<u8>> {
+    let Author { device, client_id, .. } = row.author.as_ref()?;
+    Some(keys::latest_pending_will(&Client { tenant: &row.tenant, device, id: client_id }))
+}

@@ -1,0 +1,39 @@
+//! Wills that await authorization.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use revoq_message::{Epoch, Message};
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use crate::records::{Author, PendingWillRow};
+use crate::{Position, WILLS_MAX, keys};
+
+/// A will that has fired, with everything that its authorization depends on.
+#[derive(Debug, Clone)]
+pub struct PendingWill {
+    /// Where it fired.
+    pub position: Position,
+    /// The name of the tenant.
+    pub tenant: String,
+    /// `None` if its connection was taken over before [`Rule::AuthorizeWills`](crate::Rule::AuthorizeWills) was enabled.
+    pub author: Option<Author>,
+    /// The will message.
+    pub message: Arc<Message>,
+}
+
+/// The first [`WILLS_MAX`] pending wills after a position, in order. Wills that fire later have higher positions.
+///
+/// # Errors
+/// A row that cannot be read.
+pub fn pending_wills(reader: &dyn Reader, after: Position) -> Result<Vec<PendingWill>, ReadError> {
+    let from = keys::pending_will(Position(after.0.saturating_add(1)));
+    let rows = reader.scan(&from, &keys::pending_will(Position(u64::MAX)), WILLS_MAX)?;
+    let pending = |(key, row): (Vec<u8>, Vec<u8>)| {
+        let PendingWillRow { tenant, author, message } = decode_row(&key, &row)?;
+        let message = Message::decode(&mut Bytes::from(message), Epoch(0));
+        let message = message.map_err(|error| ReadError(format!("a pending will: {error}")))?;
+        Ok(PendingWill { position: keys::last_number(&key)?, tenant, author, message: Arc::new(message) })
+    };
+    rows.into_iter().map(pending).collect()
+}

@@ -1,0 +1,152 @@
+//! A will is authorized when it fires, however it fires.
+//!
+//! Every will here is retained, and its client id is its topic. Tests wait until the expected number of wills is counted as dropped,
+//! and then compare what was published.
+
+mod credentials;
+mod faults;
+mod policies;
+mod upgrade;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use revoq_mqtt::{Connect, PublishProperties, QoS, Version, Will};
+use revoq_proto::v1::policy_clients::{All, Clients};
+use revoq_tests::{Client, Device, Fleet, Plan, until};
+use tokio::time::timeout;
+
+const WITHIN: Duration = Duration::from_secs(90);
+/// How long a subscriber listens for messages that must not come.
+const QUIET: Duration = Duration::from_millis(300);
+/// A delay or session expiry that no test outlasts, in seconds.
+const NEVER: u32 = 3600;
+const OPEN: &str = "allow connect\nallow publish,subscribe #\nallow publish,subscribe $SYS/#";
+
+/// One replica and two broker nodes.
+async fn start(sessions: &'static str, more: &[(&'static str, &'static str)]) -> Result<Fleet> {
+    let settings = [&[("sessions", sessions)], more].concat();
+    let fleet = Fleet::start(Plan { replicas: 1, brokers: 2, settings, ..Plan::default() }).await?;
+    fleet.wait_linked().await?;
+    if sessions == "replicated" {
+        wait_enabled(&fleet).await?;
+    }
+    Ok(fleet)
+}
+
+/// The leader enables `member-search` after it has submitted the rule for wills.
+async fn wait_enabled(fleet: &Fleet) -> Result<()> {
+    until("the message log authorizes wills", WITHIN, || async {
+        let features = fleet.status(0).await.map(|status| status.features).unwrap_or_default();
+        Ok(features.iter().any(|name| name == "member-search").then_some(()))
+    })
+    .await
+}
+
+/// Sets the policy of all clients, and waits for its fence. What these statements do not decide is allowed.
+async fn set_policy(fleet: &Fleet, statements: &str) -> Result<()> {
+    fleet.apply_policy("all", &format!("{statements}\n{OPEN}"), Clients::All(All {})).await.map(drop)
+}
+
+fn without_will(client_id: &str, expiry_s: u32) -> Result<Connect> {
+    let mut connect = Connect::new(Version::V5, client_id.parse()?);
+    (connect.clean_start, connect.keepalive_s, connect.properties.session_expiry_s) =
+        (true, 0, Some(expiry_s));
+    Ok(connect)
+}
+
+fn with_will(topic: &str, delay_s: u32, expiry_s: u32) -> Result<Connect> {
+    let will = Will {
+        qos: QoS::AtLeastOnce,
+        retain: true,
+        delay_s,
+        topic: topic.parse()?,
+        payload: "offline".into(),
+        properties: PublishProperties::default(),
+    };
+    Ok(Connect { will: Some(will), ..without_will(topic, expiry_s)? })
+}
+
+/// Retries while the broker node is not serving.
+async fn connect(fleet: &Fleet, n: usize, device: &Device, connect: Connect) -> Result<Client> {
+    until("a client connects", WITHIN, || async {
+        let tls = fleet.tls(Some(&device.leaf))?;
+        Ok(Client::connect_with(fleet.broker(n), tls, connect.clone()).await?.ok())
+    })
+    .await
+}
+
+/// Waits until the broker nodes have noticed which connections are closed.
+async fn wait_connected(fleet: &Fleet, expected: usize) -> Result<()> {
+    until("the other clients are offline", WITHIN, || async {
+        Ok((fleet.sessions().await?.sessions.len() == expected).then_some(()))
+    })
+    .await
+}
+
+/// Waits until the processes that run have counted so many dropped wills for this cause.
+async fn wait_dropped(fleet: &Fleet, cause: &str, expected: usize) -> Result<()> {
+    let count = || async {
+        let mut pages = Vec::new();
+        for n in 0..fleet.brokers() {
+            pages.extend(fleet.metrics(n).await.ok());
+        }
+        for n in fleet.running_replicas().await? {
+            pages.push(fleet.replica_metrics(n).await?);
+        }
+        let series = format!("dropped_wills_total{{cause=\"{cause}\"}} ");
+        let rows = pages.iter().flat_map(|page| page.lines()).filter_map(|row| row.split_once(&series));
+        anyhow::Ok(rows.map(|(_, count)| count.parse::<usize>()).sum::<Result<usize, _>>()?)
+    };
+    let reached = until(cause, WITHIN, || async { Ok((count().await? >= expected).then_some(())) }).await;
+    let counted = count().await?;
+    ensure!(
+        reached.is_ok() && counted == expected,
+        "{counted} wills were dropped for {cause}, not {expected}"
+    );
+    Ok(())
+}
+
+/// The subscriber receives one message on each of these topics, and no other.
+async fn expect(subscriber: &mut Client, topics: &[String]) -> Result<()> {
+    let mut missing: BTreeSet<&String> = topics.iter().collect();
+    while !missing.is_empty() {
+        let message = subscriber.next_message().await.map_err(|error| anyhow!("{missing:?}: {error}"))?;
+        ensure!(missing.remove(&message.topic.to_string()), "a will on {} was published", message.topic);
+    }
+    match timeout(QUIET, subscriber.next_message()).await {
+        Err(_) => Ok(()),
+        Ok(message) => bail!("a will on {} was published", message?.topic),
+    }
+}
+
+/// Broker node `n` has retained messages on exactly these topics below `wills`.
+async fn expect_retained(fleet: &Fleet, n: usize, topics: &[String]) -> Result<()> {
+    let mut reader = connect(fleet, n, &fleet.issue("reader").await?, without_will("reader", 0)?).await?;
+    reader.subscribe("wills/#").await?;
+    expect(&mut reader, topics).await
+}
+
+/// A will delay or session expiry during which a test has to complete a change.
+#[derive(Clone, Copy)]
+struct Timer {
+    seconds: u32,
+    started: Instant,
+}
+
+impl Timer {
+    fn is_running(self) -> bool {
+        self.started.elapsed() < Duration::from_secs(self.seconds.into())
+    }
+}
+
+/// Repeats a scenario with longer timers until the machine is fast enough for them. It returns whether that was so.
+async fn with_timers(scenario: impl AsyncFn(u32) -> Result<bool>) -> Result<()> {
+    for seconds in [3, 8, 18] {
+        if scenario(seconds).await? {
+            return Ok(());
+        }
+    }
+    bail!("a change took longer than the longest will delay")
+}

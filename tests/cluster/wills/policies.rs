@@ -1,0 +1,195 @@
+//! Policies that change between CONNECT and the will.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
+use revoq_tests::{Client, Device, Fleet, mqtt};
+
+use super::{
+    NEVER, Timer, connect, expect, expect_retained, set_policy, start, wait_connected, wait_dropped,
+    with_timers, with_will, without_will,
+};
+
+/// How a will fires.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Way {
+    CleanSessionBreaks,
+    PersistentSessionBreaks,
+    Version3Breaks,
+    Takeover,
+    TakeoverOnOtherNode,
+    DelayEnds,
+    SessionExpires,
+    CleanStart,
+    Purge,
+}
+
+impl Way {
+    fn all(sessions: &str) -> Vec<Way> {
+        let mut ways = vec![
+            Way::CleanSessionBreaks,
+            Way::PersistentSessionBreaks,
+            Way::Version3Breaks,
+            Way::Takeover,
+            Way::DelayEnds,
+            Way::SessionExpires,
+            Way::CleanStart,
+        ];
+        if sessions == "replicated" {
+            ways.extend([Way::TakeoverOnOtherNode, Way::Purge]);
+        }
+        ways
+    }
+
+    fn connect(self, topic: &str, seconds: u32) -> Result<Connect> {
+        match self {
+            Way::CleanSessionBreaks => with_will(topic, 0, 0),
+            Way::Version3Breaks => {
+                let will = with_will(topic, 0, 0)?.will;
+                Ok(Connect { will, keepalive_s: 0, ..Connect::new(Version::V311, topic.parse()?) })
+            }
+            Way::PersistentSessionBreaks | Way::Takeover | Way::TakeoverOnOtherNode => {
+                with_will(topic, 0, NEVER)
+            }
+            Way::DelayEnds => with_will(topic, seconds, NEVER),
+            Way::SessionExpires => with_will(topic, NEVER, seconds),
+            Way::CleanStart | Way::Purge => with_will(topic, NEVER, NEVER),
+        }
+    }
+
+    /// The client is offline when the policy changes.
+    fn is_offline(self) -> bool {
+        matches!(self, Way::DelayEnds | Way::SessionExpires | Way::CleanStart | Way::Purge)
+    }
+
+    async fn fire(self, fleet: &Fleet, device: &Device, topic: &str, client: Option<Client>) -> Result<()> {
+        match self {
+            Way::Takeover | Way::TakeoverOnOtherNode | Way::CleanStart => {
+                let n = usize::from(self == Way::TakeoverOnOtherNode);
+                connect(fleet, n, device, without_will(topic, 0)?).await?;
+            }
+            Way::Purge => _ = fleet.revoqctl_ok(&["session", "purge", topic, "--yes"]).await?,
+            _ => {}
+        }
+        drop(client);
+        Ok(())
+    }
+}
+
+async fn every_way(sessions: &'static str, seconds: u32) -> Result<bool> {
+    let fleet = start(sessions, &[]).await?;
+    let (device, ways) = (fleet.issue("device").await?, Way::all(sessions));
+    set_policy(&fleet, "deny publish wills/granted/#").await?;
+    let mut subscribers = Vec::new();
+    for (n, expiry_s) in [(0, NEVER), (1, 0)] {
+        let mut subscriber = connect(&fleet, n, &device, without_will(&format!("s{n}"), expiry_s)?).await?;
+        subscriber.subscribe("wills/#").await?;
+        subscriber.subscribe("$SYS/wills/#").await?;
+        subscribers.push(subscriber);
+    }
+    let mut clients = Vec::new();
+    for prefix in ["wills/kept", "wills/granted", "wills/removed", "$SYS/wills"] {
+        for way in &ways {
+            let topic = format!("{prefix}/{way:?}");
+            let client = connect(&fleet, 0, &device, way.connect(&topic, seconds)?).await?;
+            clients.push((*way, topic, Some(client)));
+        }
+    }
+    let timer = Timer { seconds, started: Instant::now() };
+    clients.iter_mut().filter(|(way, ..)| way.is_offline()).for_each(|(.., client)| *client = None);
+    wait_connected(&fleet, 2 + clients.iter().filter(|(.., client)| client.is_some()).count()).await?;
+    set_policy(&fleet, "deny publish wills/removed/#").await?;
+    if !timer.is_running() {
+        return Ok(false);
+    }
+    let mut allowed = Vec::new();
+    for (way, topic, client) in clients {
+        way.fire(&fleet, &device, &topic, client).await?;
+        allowed.extend((topic.contains("kept") || topic.contains("granted")).then_some(topic));
+    }
+    wait_dropped(&fleet, "policy", ways.len()).await?;
+    wait_dropped(&fleet, "reserved_topic", ways.len()).await?;
+    for subscriber in &mut subscribers {
+        expect(subscriber, &allowed).await?;
+    }
+    expect_retained(&fleet, 0, &allowed).await?;
+    Ok(true)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_policy_at_the_time_of_firing_decides_with_replicated_sessions() -> Result<()> {
+    with_timers(async |seconds| every_way("replicated", seconds).await).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_policy_at_the_time_of_firing_decides_with_node_sessions() -> Result<()> {
+    with_timers(async |seconds| every_way("node", seconds).await).await
+}
+
+/// No policy asked for labels, username or certificate while the clients were connected.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn policies_know_the_attributes_of_an_offline_client() -> Result<()> {
+    let attributes = [
+        ("label.site", "north"),
+        ("username", "alice"),
+        ("cert.cn", "pump"),
+        ("device", "pump"),
+        ("client_id", ""),
+    ];
+    for sessions in ["replicated", "node"] {
+        let fleet = start(sessions, &[]).await?;
+        fleet.revoqctl_ok(&["device", "create", "pump", "--label", "site=north"]).await?;
+        let device = fleet.issue("pump").await?;
+        revoq_tests::scram::set_password(&fleet, "alice", "pump", "pencil").await?;
+        let (mut statements, mut allowed, mut again) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, (variable, value)) in attributes.into_iter().enumerate() {
+            statements.push(format!("allow publish wills/{index}/${{{variable}}}"));
+            for is_own in [true, false] {
+                let id = format!("c{index}-{is_own}");
+                let own = if value.is_empty() { &id } else { value };
+                let topic = format!("wills/{index}/{}", if is_own { own } else { "other" });
+                let Connect { username, password, .. } = mqtt::login(Version::V5, "alice", Some("pencil"))?;
+                let login = Connect { username, password, ..without_will(&id, NEVER)? };
+                let will = with_will(&topic, NEVER, NEVER)?.will;
+                connect(&fleet, 0, &device, Connect { will, ..login.clone() }).await?;
+                allowed.extend(is_own.then_some(topic));
+                again.push(login);
+            }
+        }
+        wait_connected(&fleet, 0).await?;
+        set_policy(&fleet, &format!("{}\ndeny publish wills/#", statements.join("\n"))).await?;
+        for login in again {
+            connect(&fleet, 0, &device, login).await?;
+        }
+        wait_dropped(&fleet, "policy", attributes.len()).await?;
+        expect_retained(&fleet, 0, &allowed).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_will_that_awaits_authorization_precedes_the_next_connection() -> Result<()> {
+    let fleet = start("replicated", &[]).await?;
+    let device = fleet.issue("device").await?;
+    let topics: Vec<String> = (0..20).map(|number| format!("wills/{number}")).collect();
+    for topic in &topics {
+        connect(&fleet, 0, &device, with_will(topic, NEVER, NEVER)?).await?;
+    }
+    wait_connected(&fleet, 0).await?;
+    for topic in &topics {
+        let mut client = connect(&fleet, 1, &device, without_will(topic, 0)?).await?;
+        let Packet::Publish(online) = mqtt::message(topic, "online", PacketId::new(1))? else {
+            unreachable!()
+        };
+        client.send(&Packet::Publish(Publish { retain: true, ..online })).await?;
+        ensure!(matches!(client.receive().await?, Packet::PubAck(_)));
+    }
+    let mut reader = fleet.connect(0, &device, "reader").await?;
+    reader.subscribe("wills/#").await?;
+    for _ in &topics {
+        let retained = reader.next_message().await?;
+        ensure!(retained.payload == "online", "the will on {} came last", retained.topic);
+    }
+    Ok(())
+}

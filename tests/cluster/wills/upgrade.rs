@@ -1,0 +1,64 @@
+//! Wills that a release stored, through a rolling upgrade.
+
+use anyhow::{Result, ensure};
+use revoq_tests::process::binary;
+use revoq_tests::released::Released;
+use revoq_tests::{Fleet, Host, Plan};
+
+use super::{
+    NEVER, WITHIN, connect, expect_retained, set_policy, wait_connected, wait_dropped, wait_enabled,
+    with_will, without_will,
+};
+
+/// The last release that publishes wills without authorizing them.
+const RELEASE: &str = "17c233c";
+
+async fn upgrade_replica(fleet: &Fleet, n: usize) -> Result<()> {
+    fleet.replica_process(n).terminate(WITHIN).await?;
+    fleet.replica_process(n).replace_program(binary("revoq-control")?).await;
+    fleet.start_replica(n).await?;
+    fleet.wait_ready().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> Result<()> {
+    let Some(released) = Released::unpack(RELEASE)? else { return Ok(()) };
+    let mut programs: Vec<_> = (0..3).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
+    programs.push((Host::Broker(0), released.path("revoq-broker")));
+    let settings = vec![("sessions", "replicated")];
+    let fleet = Fleet::start(Plan { brokers: 1, settings, programs, ..Plan::default() }).await?;
+    let device = fleet.issue("device").await?;
+    let stored = ["wills/kept", "wills/removed", "$SYS/wills"];
+    for topic in stored {
+        connect(&fleet, 0, &device, with_will(topic, NEVER, NEVER)?).await?;
+    }
+    wait_connected(&fleet, 0).await?;
+    set_policy(&fleet, "deny publish wills/removed").await?;
+
+    fleet.broker_process(0).terminate(WITHIN).await?;
+    fleet.broker_process(0).replace_program(binary("revoq-broker")?).await;
+    fleet.start_broker(0).await?;
+    upgrade_replica(&fleet, 0).await?;
+    upgrade_replica(&fleet, 1).await?;
+    // Replicas of both releases apply the new broker node's commands. One that diverges stops.
+    let mut published = vec!["wills/mixed".to_owned()];
+    connect(&fleet, 0, &device, with_will("wills/mixed", 0, 0)?).await?;
+    let denied = with_will("wills/removed", NEVER, NEVER)?.will;
+    connect(&fleet, 0, &device, revoq_mqtt::Connect { will: denied, ..without_will("denied", NEVER)? })
+        .await?;
+    expect_retained(&fleet, 0, &published).await?;
+    let features = fleet.status(0).await?.features;
+    ensure!(!features.iter().any(|name| name == "will-authorization"), "{features:?}");
+
+    upgrade_replica(&fleet, 2).await?;
+    wait_enabled(&fleet).await?;
+    for topic in stored {
+        connect(&fleet, 0, &device, without_will(topic, 0)?).await?;
+    }
+    wait_dropped(&fleet, "policy", 1).await?;
+    wait_dropped(&fleet, "reserved_topic", 1).await?;
+    published.push("wills/kept".to_owned());
+    expect_retained(&fleet, 0, &published).await?;
+    ensure!(fleet.running_replicas().await?.len() == 3, "a replica has stopped");
+    Ok(())
+}
