@@ -33,7 +33,7 @@ fn breaks(fault: Fault) -> &'static [&'static str] {
 /// Seeds that are passed over: few find these faults.
 fn skipped(fault: Fault) -> u64 {
     match fault {
-        Fault::LeadsTooEarly => 375,
+        Fault::LeadsTooEarly => 785,
         Fault::TableWithoutLease => 200,
         Fault::SubscribedWithoutReading => 60,
         Fault::FollowedTooSoon => 35,
