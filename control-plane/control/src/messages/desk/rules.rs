@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::{Feature, Operation};
+use revoq_rows::Reader as _;
 use revoq_shard::{Rule, query};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -16,8 +17,8 @@ use crate::plane::{ACTOR, Plane};
 /// A feature in use keeps out the nodes that would diverge under its rule.
 const RULES: [(Rule, Feature); 2] =
     [(Rule::AuthorizeWills, Feature::WillAuthorization), (Rule::SearchAllMembers, Feature::MemberSearch)];
-/// How often a group that is being bootstrapped is checked.
-const BOOTSTRAP_POLL: Duration = Duration::from_millis(50);
+/// How often a log that has never served a broker node is checked.
+const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
 /// How often the nodes of a cluster that is being upgraded are queried.
 const UPGRADE_POLL: Duration = Duration::from_secs(1);
 
@@ -26,8 +27,8 @@ const UPGRADE_POLL: Duration = Duration::from_secs(1);
 /// # Errors
 /// The state cannot be read.
 pub(super) async fn enable(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -> Result<(), Error> {
-    // A group that holds any row counts as bootstrapped, however few replicas vote in it.
-    while backing.plane.messages.serving().is_err() {
+    // The first row must be a broker node's: with any row the group counts as bootstrapped, however few replicas vote in it.
+    while backing.group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
         sleep(BOOTSTRAP_POLL).await;
     }
     // The leader of the credential group decides when the upgrade is complete.
