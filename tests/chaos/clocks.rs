@@ -14,8 +14,6 @@ const HOUR_S: u32 = 3_600;
 const DAY_S: i64 = 86_400;
 /// Longer than a 7-day certificate and the 30 days for which its denial outlives it.
 const JUMP_S: i64 = 40 * DAY_S;
-/// The last release without cluster time.
-const BEFORE_CLUSTER_TIME: &str = "17c233c";
 
 /// With a lease that a busy machine does not let lapse.
 fn plan(replicas: usize) -> Plan {
@@ -238,7 +236,7 @@ async fn messages_of_a_broker_node_whose_clock_is_behind_do_not_expire_early() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_of_the_previous_release_outvote_a_wrong_clock() -> Result<()> {
-    let Some(released) = Released::unpack(BEFORE_CLUSTER_TIME)? else { return Ok(()) };
+    let Some(released) = Released::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
     let mut programs: Vec<_> = (0..2).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
     programs.push((Host::Broker(0), released.path("revoq-broker")));
     let fleet = Fleet::start(Plan { programs, ..plan(3) }).await?;

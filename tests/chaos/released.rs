@@ -68,27 +68,15 @@ async fn with_old_brokers(released: &Released, brokers: usize) -> Result<Fleet> 
     let mut programs: Vec<_> = (0..brokers).map(|n| (Host::Broker(n), old.clone())).collect();
     programs.push((Host::Replica(0), released.path("revoq-control")));
     let fleet = Fleet::start(Plan { replicas: 1, brokers, programs, ..Plan::default() }).await?;
-    let replica = fleet.replica_process(0);
-    replica.terminate(WITHIN).await?;
-    replica.replace_program(binary("revoq-control")?).await;
-    fleet.start_replica(0).await?;
-    fleet.wait_ready().await?;
+    fleet.upgrade_replica(0).await?;
     Ok(fleet)
-}
-
-async fn upgrade_broker(fleet: &Fleet, n: usize) -> Result<()> {
-    let broker = fleet.broker_process(n);
-    broker.terminate(WITHIN).await?;
-    broker.replace_program(binary("revoq-broker")?).await;
-    fleet.start_broker(n).await?;
-    fleet.broker_ready(n, WITHIN).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_of_the_first_release_serves_until_something_new_is_used() -> Result<()> {
     let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
     let fleet = with_old_brokers(&released, 2).await?;
-    upgrade_broker(&fleet, 0).await?;
+    fleet.upgrade_broker(0).await?;
     a_cut(&released, &fleet, "pump").await?;
 
     let machine = Machine::register(&fleet).await?;
@@ -126,7 +114,7 @@ async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
     let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
     let fleet = with_old_brokers(&released, 3).await?;
     for n in [0, 1] {
-        upgrade_broker(&fleet, n).await?;
+        fleet.upgrade_broker(n).await?;
     }
     let device = fleet.issue("device").await?;
     let subscriber = async |n: usize| -> Result<Client> {
@@ -146,7 +134,7 @@ async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
     }
     ensure!(fleet.status(0).await?.features.is_empty(), "nothing new is in use");
 
-    upgrade_broker(&fleet, 2).await?;
+    fleet.upgrade_broker(2).await?;
     fleet.wait_linked().await?;
     subscribers[2] = subscriber(2).await?;
     for n in 0..3 {
@@ -175,11 +163,7 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     a_cut(&released, &fleet, "pump-0").await?;
     let machine = Machine::register(&fleet).await?;
     for n in 0..3 {
-        let replica = fleet.replica_process(n);
-        replica.terminate(WITHIN).await?;
-        replica.replace_program(binary("revoq-control")?).await;
-        fleet.start_replica(n).await?;
-        fleet.wait_ready().await?;
+        fleet.upgrade_replica(n).await?;
         a_cut(&released, &fleet, &format!("pump-{}", n + 1)).await?;
         fleet.agreed(WITHIN).await?;
         if n == 0 {
@@ -215,27 +199,27 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_authority_that_a_release_denied_in_vain_is_denied_by_the_same_command_again() -> Result<()> {
+async fn an_authority_that_a_release_denied_in_vain_is_denied_after_the_upgrade() -> Result<()> {
     let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
-    let programs = vec![(Host::Replica(0), released.path("revoq-control"))];
+    let programs = vec![
+        (Host::Replica(0), released.path("revoq-control")),
+        (Host::Broker(0), released.path("revoq-broker")),
+    ];
     let fleet = Fleet::start(Plan { replicas: 1, brokers: 1, programs, ..Plan::default() }).await?;
     let machine = Machine::register(&fleet).await?;
     let trusted = machine.trust(&fleet).await?;
     ensure!(trusted.code == 0, "{trusted:?}");
     let suspend = ["authority", "suspend", "external", "--wait"];
     fleet.revoqctl_ok(&suspend).await?;
-    let client =
-        connect(&fleet, 0, &machine.leaf).await?.context("the release did not know who signed it")?;
+    connect(&fleet, 0, &machine.leaf).await?.context("the release did not know who signed it")?;
 
-    let replica = fleet.replica_process(0);
-    replica.terminate(WITHIN).await?;
-    replica.replace_program(binary("revoq-control")?).await;
-    fleet.start_replica(0).await?;
-    fleet.wait_ready().await?;
-    fleet.revoqctl_ok(&suspend).await?;
-    client.ended().await?;
-    ensure!(connect(&fleet, 0, &machine.leaf).await?.is_none(), "suspended");
+    fleet.upgrade_replica(0).await?;
     let again = fleet.revoqctl(&suspend).await?;
-    ensure!(again.code == 4, "there is nothing left to do: {again:?}");
+    ensure!(
+        again.code == 4 && again.err.contains("broker-1"),
+        "the old broker node cannot be told: {again:?}"
+    );
+    fleet.upgrade_broker(0).await?;
+    ensure!(connect(&fleet, 0, &machine.leaf).await?.is_none(), "suspended");
     Ok(())
 }

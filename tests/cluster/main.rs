@@ -37,6 +37,7 @@ mod reconnects;
 mod released;
 mod replicated;
 mod restart;
+mod revocation;
 mod robustness;
 mod rotation;
 mod secrets;

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{Connect, Packet, Version};
 use revoq_proto::pem;
-use revoq_tests::released::{FIRST, Released};
+use revoq_tests::released::{FIRST, Released, SECOND};
 use revoq_tests::{Client, Lab, Leaf};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
@@ -82,10 +82,8 @@ async fn a_cluster_of_the_first_release_takes_sessions_into_the_replicas_when_to
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_folder_of_the_first_release_opens_whole() -> Result<()> {
-    let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
-    let lab = Lab::open(released.into_folder(), 3, 1).await?;
+/// Compares every list with what the release printed, and tries each device.
+async fn opens_whole(lab: &Lab, devices: &[(&str, bool)]) -> Result<()> {
     let mut compared = 0;
     for file in std::fs::read_dir(lab.folder().join("expected"))? {
         let path = file?.path();
@@ -99,11 +97,46 @@ async fn the_data_folder_of_the_first_release_opens_whole() -> Result<()> {
     }
     ensure!(compared >= 11, "{compared} lists were compared");
     lab.revoqctl_ok(&["audit", "verify"]).await?;
-    for (device, is_let_in) in [("pump-1", true), ("pump-2", false), ("pump-3", false), ("lab-7", true)] {
+    for &(device, is_let_in) in devices {
         let tls = lab.tls(Some(&leaf(&lab.folder().join(device))?))?;
         let connected = Client::connect(lab.broker(0), tls, Version::V5, device).await?;
         ensure!(connected.is_ok() == is_let_in, "{device}: {:?}", connected.err());
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_folder_of_the_first_release_opens_whole() -> Result<()> {
+    let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
+    let lab = Lab::open(released.into_folder(), 3, 1).await?;
+    opens_whole(&lab, &[("pump-1", true), ("pump-2", false), ("pump-3", false), ("lab-7", true)]).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_the_second_release_opens_whole_and_is_migrated() -> Result<()> {
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let factory = released.path("factory-1");
+    std::fs::create_dir(&factory)?;
+    std::fs::copy(released.path("factory-1.pem"), factory.join("chain.pem"))?;
+    std::fs::copy(released.path("factory-1.key"), factory.join("key.pem"))?;
+    let lab = Lab::open(released.into_folder(), 3, 1).await?;
+    opens_whole(&lab, &[("pump-1", true), ("pump-2", false), ("pump-3", false), ("factory-1", true)]).await?;
+
+    let is_upgraded = || async {
+        Ok(lab.status(0).await?.features.iter().any(|name| name == "durable-revocation").then_some(()))
+    };
+    revoq_tests::until("the feature is in use", std::time::Duration::from_secs(60), is_upgraded).await?;
+    let tls = lab.tls(Some(&leaf(&factory)?))?;
+    let client = Client::connect(lab.broker(0), tls, Version::V5, "factory-1")
+        .await?
+        .ok()
+        .context("it is accepted")?;
+    // Only the migrated index has the certificate under the root.
+    lab.revoqctl_ok(&["certificate", "suspend", "--authority", "root", "--issued-before", "now", "--wait"])
+        .await?;
+    client.ended().await?;
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -26,7 +26,17 @@ impl ExternalAuthority {
 
     /// An authority below this one.
     pub fn intermediate(&self, name: &str) -> Result<ExternalAuthority> {
-        let (params, key) = authority(name)?;
+        self.intermediate_with(name, |_| {})
+    }
+
+    /// An authority below this one, as `change` makes it.
+    pub fn intermediate_with(
+        &self,
+        name: &str,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Result<ExternalAuthority> {
+        let (mut params, key) = authority(name)?;
+        change(&mut params);
         let mut chain = vec![params.signed_by(&key, &self.issuer)?.der().clone()];
         chain.extend(self.chain.iter().cloned());
         Ok(ExternalAuthority { chain, issuer: Issuer::new(params, key) })

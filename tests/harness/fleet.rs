@@ -271,6 +271,22 @@ impl Fleet {
         Ok(())
     }
 
+    /// Stops replica `n`, starts it with today's program, and waits until the cluster is ready.
+    pub async fn upgrade_replica(&self, n: usize) -> Result<()> {
+        self.replica_process(n).terminate(STARTS_WITHIN).await?;
+        self.replica_process(n).replace_program(crate::process::binary("revoq-control")?).await;
+        self.start_replica(n).await?;
+        self.wait_ready().await
+    }
+
+    /// Stops broker `n`, starts it with today's program, and waits until it is ready.
+    pub async fn upgrade_broker(&self, n: usize) -> Result<()> {
+        self.broker_process(n).terminate(STARTS_WITHIN).await?;
+        self.broker_process(n).replace_program(crate::process::binary("revoq-broker")?).await;
+        self.start_broker(n).await?;
+        self.broker_ready(n, STARTS_WITHIN).await
+    }
+
     /// Starts broker `n`, which is not running. It joins as a new node.
     pub async fn start_broker(&self, n: usize) -> Result<()> {
         let (by_token, by_secret) = ("REVOQ_BROKER_JOIN_TOKEN", "REVOQ_BROKER_JOIN_SECRET");

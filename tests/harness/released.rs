@@ -8,6 +8,8 @@ use tempfile::TempDir;
 
 /// The first release.
 pub const FIRST: &str = "0965c52";
+/// The second release, 0.2.0.
+pub const SECOND: &str = "17c233c";
 
 /// An unpacked release.
 pub struct Released {

@@ -103,7 +103,9 @@ fn cluster_limits_have_the_documented_values() {
     for (name, description) in limits {
         let declaration = sources.split_once(&format!("pub const {}:", name.to_uppercase()));
         let value = declaration.and_then(|(_, rest)| rest.split_once(';')?.0.split_once("= "));
-        let actual = value.map(|(_, value)| value.replace('_', ","));
+        // The model test has a second value for some of them.
+        let value = value.and_then(|(_, value)| value.trim_start_matches("count!(").split(',').next());
+        let actual = value.map(|value| value.replace('_', ","));
         assert_eq!(description.split(' ').next(), actual.as_deref(), "the value of `{name}`");
     }
 }

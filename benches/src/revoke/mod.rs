@@ -2,6 +2,7 @@
 
 mod authority;
 mod floor;
+mod root;
 mod scene;
 mod single;
 
@@ -16,7 +17,7 @@ use crate::statistics::{Median, Spread};
 /// What is run, how large, how often.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
-    /// One certificate at a time, or all sessions of an authority at once.
+    /// One certificate at a time, all sessions of an authority at once, or a root above a small and a large fleet.
     #[arg(long, value_enum, default_value_t = Scenario::Single)]
     scenario: Scenario,
     /// Replicas of the control plane: 1, 3 or 5.
@@ -31,13 +32,16 @@ pub(crate) struct Arguments {
     /// Certificates that they use.
     #[arg(long, default_value_t = 1_000)]
     certificates: usize,
+    /// root: registered certificates of the large fleet. The small one has --certificates.
+    #[arg(long, default_value_t = 1_000_000)]
+    registered: usize,
     /// single: certificates suspended, one after the other [default: all].
     #[arg(long)]
     suspensions: Option<usize>,
     /// authority: sessions per broker of another authority that publish to themselves while the others are cut.
     #[arg(long, default_value_t = 20)]
     flows: usize,
-    /// Runs, each with a cluster of its own.
+    /// Runs, each with a cluster of its own; root: suspensions in each of the two clusters.
     #[arg(long, default_value_t = 5)]
     runs: usize,
 }
@@ -50,6 +54,8 @@ enum Scenario {
     Single,
     /// One authority with all its sessions.
     Authority,
+    /// An external root, above an intermediate and its registered certificates.
+    Root,
 }
 
 /// The sessions of a run, counted at its end.
@@ -98,6 +104,11 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
                 runs.push(authority::run(arguments).await?);
             }
             authority::print(&runs);
+            line(&machine, arguments, &runs)
+        }
+        Scenario::Root => {
+            let runs = root::run(arguments).await?;
+            root::print(&runs);
             line(&machine, arguments, &runs)
         }
     }

@@ -10,19 +10,9 @@ use super::{
     with_will, without_will,
 };
 
-/// The last release that publishes wills without authorizing them.
-const RELEASE: &str = "17c233c";
-
-async fn upgrade_replica(fleet: &Fleet, n: usize) -> Result<()> {
-    fleet.replica_process(n).terminate(WITHIN).await?;
-    fleet.replica_process(n).replace_program(binary("revoq-control")?).await;
-    fleet.start_replica(n).await?;
-    fleet.wait_ready().await
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> Result<()> {
-    let Some(released) = Released::unpack(RELEASE)? else { return Ok(()) };
+    let Some(released) = Released::unpack(revoq_tests::released::SECOND)? else { return Ok(()) };
     let mut programs: Vec<_> = (0..3).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
     programs.push((Host::Broker(0), released.path("revoq-broker")));
     let settings = vec![("sessions", "replicated")];
@@ -38,8 +28,8 @@ async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> R
     fleet.broker_process(0).terminate(WITHIN).await?;
     fleet.broker_process(0).replace_program(binary("revoq-broker")?).await;
     fleet.start_broker(0).await?;
-    upgrade_replica(&fleet, 0).await?;
-    upgrade_replica(&fleet, 1).await?;
+    fleet.upgrade_replica(0).await?;
+    fleet.upgrade_replica(1).await?;
     // Replicas of both releases apply the new broker node's commands. One that diverges stops.
     let mut published = vec!["wills/mixed".to_owned()];
     connect(&fleet, 0, &device, with_will("wills/mixed", 0, 0)?).await?;
@@ -50,7 +40,7 @@ async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> R
     let features = fleet.status(0).await?.features;
     ensure!(!features.iter().any(|name| name == "will-authorization"), "{features:?}");
 
-    upgrade_replica(&fleet, 2).await?;
+    fleet.upgrade_replica(2).await?;
     wait_enabled(&fleet).await?;
     for topic in stored {
         connect(&fleet, 0, &device, without_will(topic, 0)?).await?;

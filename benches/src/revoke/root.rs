@@ -1,0 +1,177 @@
+//! The fence of a root authority, above a small and above a large fleet of registered certificates.
+//!
+//! Both fleets have the same live sessions. A root can be revoked only once, so each cluster first suspends and reactivates it
+//! once per run.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SerialNumber};
+use revoq_credentials::{CertificateId, NewCertificate, Operation, Registration, TenantName, x509};
+use revoq_proto::v1;
+use serde::Serialize;
+
+use super::scene::{Scene, authority};
+use super::{Arguments, row};
+use crate::fleet::{Fleet, Job, Leaf, Report};
+use crate::statistics::Median;
+
+/// Registrations in flight: enough that they share commits.
+const IN_FLIGHT: usize = 256;
+const CLOSED_WITHIN: Duration = Duration::from_secs(20);
+
+/// One cluster.
+#[derive(Serialize)]
+pub(crate) struct Run {
+    registered: usize,
+    /// From the call until the fence is complete.
+    suspensions_us: Vec<f64>,
+    revocation_us: f64,
+}
+
+/// Measures `--certificates` registered certificates, then `--registered`.
+pub(crate) async fn run(arguments: &Arguments) -> Result<Vec<Run>> {
+    ensure!(
+        arguments.registered >= arguments.certificates,
+        "--registered must not be less than --certificates"
+    );
+    Ok(vec![
+        measure(arguments, arguments.certificates).await?,
+        measure(arguments, arguments.registered).await?,
+    ])
+}
+
+async fn measure(arguments: &Arguments, registered: usize) -> Result<Run> {
+    let scene = Scene::start(arguments).await?;
+    let issuer = trust_hierarchy(&scene).await?;
+    let leaves = register(&scene, &issuer, registered, arguments.certificates).await?;
+    let (name, root, brokers) = ("root".to_owned(), scene.root.clone(), scene.brokers());
+    let job = Job { name, root, brokers, leaves, sessions: arguments.sessions, flows: 0, flow_every_ms: 0 };
+    let mut suspensions_us = Vec::new();
+    for _ in 0..arguments.runs {
+        suspensions_us.push(cut(&scene, &job, v1::Transition::Suspend, registered).await?);
+        change(&scene, v1::Transition::Reactivate).await?;
+    }
+    let revocation_us = cut(&scene, &job, v1::Transition::Revoke, registered).await?;
+    scene.shutdown().await;
+    Ok(Run { registered, suspensions_us, revocation_us })
+}
+
+/// Trusts a root and its intermediate, and returns the intermediate.
+async fn trust_hierarchy(scene: &Scene) -> Result<Issuer<'static, KeyPair>> {
+    let mut issuer: Option<Issuer<'static, KeyPair>> = None;
+    for name in ["root", "intermediate"] {
+        let (mut params, key) = (named(name), KeyPair::generate()?);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let certificate = match &issuer {
+            Some(above) => params.signed_by(&key, above)?,
+            None => params.self_signed(&key)?,
+        };
+        let (tenant, certificate) = (TenantName::default().to_string(), certificate.der().to_vec().into());
+        let request =
+            v1::TrustAuthorityRequest { tenant, name: name.into(), certificate, ..Default::default() };
+        v1::authorities_client::AuthoritiesClient::new(scene.channel.clone()).trust(request).await?;
+        issuer = Some(Issuer::new(params, key));
+    }
+    issuer.context("there are two authorities")
+}
+
+fn named(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+/// Commits the commands that `certificate register` would, one device each. Returns `used` of the certificates, spread over
+/// all of them. They share one key, which saves time and changes nothing that is measured.
+async fn register(
+    scene: &Scene,
+    issuer: &Issuer<'_, KeyPair>,
+    count: usize,
+    used: usize,
+) -> Result<Vec<Leaf>> {
+    let (key, leader) = (KeyPair::generate()?, scene.cluster.replica(scene.leader)?);
+    let add = async |number: usize| {
+        let mut params = named(&format!("device-{number}"));
+        params.serial_number = Some(SerialNumber::from(number as u64 + 1));
+        let der = params.signed_by(&key, issuer)?.der().to_vec();
+        leader
+            .commit(Operation::AddCertificate { certificate: Box::new(certificate(number, der.clone())?) })
+            .await?;
+        let is_used = number.is_multiple_of(count / used.max(1));
+        anyhow::Ok(is_used.then(|| Leaf { chain: vec![der], key: key.serialize_der() }))
+    };
+    let added = stream::iter(0..count).map(add).buffer_unordered(IN_FLIGHT);
+    let mut leaves: Vec<Leaf> = added.try_filter_map(async |leaf| Ok(leaf)).try_collect().await?;
+    leaves.truncate(used);
+    Ok(leaves)
+}
+
+fn certificate(number: usize, der: Vec<u8>) -> Result<NewCertificate> {
+    let parsed = x509::parse(&der)?;
+    Ok(NewCertificate {
+        id: CertificateId((number as u128).to_be_bytes()),
+        tenant: TenantName::default(),
+        device: format!("device-{number}").parse()?,
+        authority: Some("intermediate".parse()?),
+        fingerprint: parsed.fingerprint,
+        serial: parsed.serial,
+        issuer: parsed.issuer,
+        issuer_text: parsed.issuer_text,
+        subject_text: parsed.subject_text,
+        not_before: parsed.not_before,
+        not_after: parsed.not_after,
+        der,
+        registration: Some(Registration { authorities: vec!["root".parse()?], ..Registration::default() }),
+        taken: None,
+    })
+}
+
+/// Connects the sessions, denies the root, and checks that every session ends. Returns the microseconds until the fence.
+async fn cut(scene: &Scene, job: &Job, transition: v1::Transition, registered: usize) -> Result<f64> {
+    let mut fleet = Fleet::open(job).await?;
+    // The broker nodes report the first use of each certificate, which is not what is measured.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let called = Instant::now();
+    let credentials = change(scene, transition).await?;
+    let fence_us = called.elapsed().as_secs_f64() * 1e6;
+    ensure!(
+        credentials == registered as u64,
+        "{credentials} of {registered} certificates are below the root"
+    );
+    for closed in 0..job.sessions {
+        match tokio::time::timeout(CLOSED_WITHIN, fleet.next()).await {
+            Ok(Ok(Some(Report::Closed { .. }))) => {}
+            other => bail!("only {closed} of {} sessions ended: {other:?}", job.sessions),
+        }
+    }
+    fleet.stop().await?;
+    Ok(fence_us)
+}
+
+/// Changes the state of the root and waits for the fence. Returns the number of certificates below it.
+async fn change(scene: &Scene, transition: v1::Transition) -> Result<u64> {
+    let selector = Some(v1::Selector { selector: Some(authority("root")) });
+    let request = v1::TransitionRequest { transition: transition.into(), selector, ..Default::default() };
+    let mut client = v1::credentials_client::CredentialsClient::new(scene.channel.clone());
+    let done = client.transition(request).await?.into_inner();
+    let mut updates = client.fence(v1::FenceRequest { revision: done.revision }).await?.into_inner();
+    while !updates.message().await?.context("the fence ended early")?.complete {}
+    Ok(done.credentials)
+}
+
+pub(crate) fn print(runs: &[Run]) {
+    println!("microseconds from the call until the fence; medians of the runs [lowest – highest]");
+    for run in runs {
+        row(&format!("suspend the root of {} certificates", run.registered), &run.suspensions_us, |us| *us);
+        row(&format!("revoke the root of {} certificates, once", run.registered), &[run], |run| {
+            run.revocation_us
+        });
+    }
+    if let [small, large] = runs {
+        let median = |run: &Run| Median::of(run.suspensions_us.iter().copied()).median;
+        let (suspend, revoke) = (median(large) / median(small), large.revocation_us / small.revocation_us);
+        println!("large fleet / small fleet: suspend {suspend:.2}, revoke {revoke:.2}");
+    }
+}

@@ -1,0 +1,108 @@
+//! Denying an authority is one change, and reaches everything below it.
+
+use anyhow::{Result, ensure};
+use revoq_mqtt::{Connect, Version};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::{Client, Lab, until};
+
+use super::*;
+
+/// With `--long`, beyond the 50,000 certificates that can be denied one by one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Result<()> {
+    let (lab, count) = (Lab::start(1, 1).await?, if is_long() { 55_000 } else { 60 });
+    let root = ExternalAuthority::root("Root")?;
+    let line = root.intermediate("Line")?;
+    trust(&lab, "root", &root, "").await?;
+    trust(&lab, "line", &line, "").await?;
+    let sample = register_many(&lab, &line, count).await?;
+    let mut sessions = Vec::new();
+    for leaf in &sample {
+        sessions.push(session(&lab, leaf).await?);
+    }
+    let preview = succeed(&lab, "authority revoke root --dry-run --output json").await?;
+    let preview: serde_json::Value = serde_json::from_str(&preview.out)?;
+    ensure!(
+        preview["credentials"] == count && preview["sessions"][0]["sessions"] == sample.len(),
+        "{preview:#}"
+    );
+
+    succeed(&lab, "authority revoke root --yes --wait").await?;
+    ensure!(lab.status(0).await?.denied == 0, "the certificates are not denied one by one");
+    for (session, leaf) in sessions.into_iter().zip(&sample) {
+        session.ended().await?;
+        ensure!(is_rejected(&lab, leaf).await?);
+    }
+    let explained = run(&lab, "certificate explain --device many-0").await?;
+    ensure!(
+        explained.out.contains("authority default/root") && explained.out.contains("revoked"),
+        "{explained:?}"
+    );
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn authorities_that_are_trusted_later_cut_sessions_that_began_before() -> Result<()> {
+    let lab = Lab::start(1, 1).await?;
+    let (root, namesake) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Root")?);
+    let (sent, trusted) = (root.intermediate("Sent")?, root.intermediate("Trusted")?);
+    let leaves = [root.leaf("a", 1)?, sent.leaf("b", 1)?, trusted.leaf("c", 1)?];
+    let stranger = namesake.leaf("d", 1)?;
+    register(&lab, "a", &[&leaves[0].chain[0]]).await?;
+    register(&lab, "b", &[&leaves[1].chain[0], &sent.chain[0]]).await?;
+    register(&lab, "c", &[&leaves[2].chain[0]]).await?;
+    register(&lab, "d", &[&stranger.chain[0]]).await?;
+    let [a, b, c] = [
+        session(&lab, &leaves[0]).await?,
+        session(&lab, &leaves[1]).await?,
+        session(&lab, &leaves[2]).await?,
+    ];
+    let mut other = session(&lab, &stranger).await?;
+
+    trust(&lab, "root", &root, "").await?;
+    succeed(&lab, "authority suspend root --wait").await?;
+    a.ended().await?;
+    b.ended().await?;
+    // Trusting an intermediate shows that it is below the suspended root.
+    trust(&lab, "trusted", &trusted, "").await?;
+    c.ended().await?;
+    other.ping().await?;
+    ensure!(lab.status(0).await?.denied == 0, "the certificates are not denied one by one");
+
+    succeed(&lab, "authority reactivate root --wait").await?;
+    succeed(&lab, "certificate revoke --authority root --issued-before now --yes --wait").await?;
+    for leaf in &leaves {
+        ensure!(is_rejected(&lab, leaf).await?, "the selector reaches below intermediates");
+    }
+    other.ping().await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<()> {
+    let lab = Lab::start(1, 1).await?;
+    let root = ExternalAuthority::root("Root")?;
+    let line = root.intermediate("Line")?;
+    let leaf = line.leaf("pump", 1)?;
+    trust(&lab, "root", &root, "").await?;
+    trust(&lab, "line", &line, "").await?;
+    register(&lab, "pump", &[&leaf.chain[0]]).await?;
+    let mut persistent = Connect::new(Version::V5, "persistent".parse()?);
+    (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(600));
+    let client = Client::connect_with(lab.broker(0), lab.tls(Some(&leaf))?, persistent).await?;
+    ensure!(client.is_ok(), "{:?}", client.err());
+    drop(client);
+    let is_stored = async || Ok::<_, anyhow::Error>(run(&lab, "session show persistent").await?.code == 0);
+    ensure!(is_stored().await?, "the session is persistent");
+
+    succeed(&lab, "authority delete root --yes --wait").await?;
+    until("the session is discarded", WITHIN, || async { Ok((!is_stored().await?).then_some(())) }).await?;
+    let lab = lab.restart().await?;
+    ensure!(is_rejected(&lab, &leaf).await?, "a snapshot has the deleted root");
+    trust(&lab, "again", &root, "").await?;
+    until("the device is accepted again", WITHIN, || connect(&lab, &leaf)).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}

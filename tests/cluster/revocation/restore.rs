@@ -1,0 +1,144 @@
+//! Revocations of external authorities survive a restore, from today's audit log and from a released one.
+
+use anyhow::{Context, Result, ensure};
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::process::{Done, binary};
+use revoq_tests::released::{Released, SECOND};
+use revoq_tests::{Fleet, Host, Leaf, Plan, fleet, until};
+
+use super::*;
+
+const SECRET: (&str, &str) = ("REVOQ_CONTROL_SECRET", fleet::SECRET);
+
+/// One replica that was never resized, with the programs given.
+async fn start(programs: Vec<(Host, std::path::PathBuf)>) -> Result<Fleet> {
+    Fleet::start(Plan {
+        replicas: 1,
+        brokers: 1,
+        replica_environment: vec![SECRET],
+        programs,
+        ..Plan::default()
+    })
+    .await
+}
+
+/// Takes a backup, then registers a certificate below each of two authorities and revokes both: one with its root, one by time.
+async fn revoke_after_a_backup(fleet: &Fleet) -> Result<[Leaf; 2]> {
+    let (root, other) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Other")?);
+    let line = root.intermediate("Line")?;
+    trust(fleet, "root", &root, "").await?;
+    trust(fleet, "other", &other, "").await?;
+    succeed(fleet, "cluster backup state.backup").await?;
+    let leaves = [line.leaf("by-root", 0x1a)?, other.leaf("by-time", 0x1b)?];
+    register(fleet, "by-root", &[&leaves[0].chain[0], &line.chain[0]]).await?;
+    register(fleet, "by-time", &[&leaves[1].chain[0]]).await?;
+    succeed(fleet, "authority revoke root --yes").await?;
+    succeed(fleet, "certificate revoke --authority other --issued-before now --yes").await?;
+    Ok(leaves)
+}
+
+/// Loses the replica, and restores it with today's programs. Returns the context for the replay.
+pub(super) async fn restore(fleet: &Fleet, program: std::path::PathBuf) -> Result<String> {
+    std::fs::write(
+        fleet.folder().join("audit.json"),
+        succeed(fleet, "audit list --all --output json").await?.out,
+    )?;
+    fleet.replica_process(0).kill().await?;
+    std::fs::remove_dir_all(fleet.data(0))?;
+    fleet.replica_process(0).replace_program(program).await;
+    let backup = fleet.folder().join("state.backup");
+    fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", backup.to_str().context("a path")?)]).await?;
+    let context = format!("--context {}", fleet.data(0).display());
+    let answers =
+        || async { Ok((run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(())) };
+    until("the restored replica answers", WITHIN, answers).await?;
+    Ok(context)
+}
+
+async fn replay(fleet: &Fleet, context: &str) -> Result<Done> {
+    succeed(fleet, &format!("{context} audit replay audit.json --finish")).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
+    let fleet = start(Vec::new()).await?;
+    let revoked = revoke_after_a_backup(&fleet).await?;
+    let late = ExternalAuthority::root("Late")?;
+    let (good, unseen) = (late.leaf("good", 0x1c)?, late.leaf("unseen", 0x1d)?);
+    trust(&fleet, "late", &late, " --registration on-first-use").await?;
+    until("it is registered", WITHIN, || connect(&fleet, &good)).await?;
+    succeed(&fleet, "certificate revoke --issuer CN=Late --serial 0x1d --yes").await?;
+    let context = restore(&fleet, binary("revoq-control")?).await?;
+
+    let export = std::fs::read_to_string(fleet.folder().join("audit.json"))?;
+    let mut changed: serde_json::Value = serde_json::from_str(&export)?;
+    let entries = changed["items"].as_array_mut().context("a list")?;
+    let revocations: Vec<_> = entries.iter_mut().filter(|entry| entry["action"] == "revoke").collect();
+    let [first, second, _] = <[_; 3]>::try_from(revocations).map_err(|all| anyhow::anyhow!("{all:?}"))?;
+    first["record"] = second["record"].clone();
+    std::fs::write(fleet.folder().join("changed.json"), changed.to_string())?;
+    let refused = run(&fleet, &format!("{context} audit replay changed.json --finish")).await?;
+    ensure!(refused.code != 0 && refused.err.contains("was changed"), "{refused:?}");
+
+    let done = replay(&fleet, &context).await?;
+    ensure!(done.out.contains("devices are let in"), "nothing is left to do: {done:?}");
+    fleet.wait_ready().await?;
+    until("a good device is accepted", WITHIN, || connect(&fleet, &good)).await?;
+    for leaf in revoked.iter().chain([&unseen]) {
+        ensure!(is_rejected(&fleet, leaf).await?);
+    }
+    let found = succeed(&fleet, "certificate show --issuer CN=Line --serial 0x1a").await?;
+    ensure!(found.out.contains("by-root") && found.out.contains("authority default/root"), "{found:?}");
+    Ok(())
+}
+
+pub(super) async fn start_released(released: &Released) -> Result<Fleet> {
+    start(vec![(Host::Replica(0), released.path("revoq-control"))]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()> {
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let fleet = start_released(&released).await?;
+    let revoked = revoke_after_a_backup(&fleet).await?;
+    let later = ExternalAuthority::root("Later")?.leaf("later", 1)?;
+    register(&fleet, "later", &[&later.chain[0]]).await?;
+    let context = restore(&fleet, binary("revoq-control")?).await?;
+
+    let done = replay(&fleet, &context).await?;
+    ensure!(done.out.contains("default/by-root") && done.out.contains("default/by-time"), "{done:?}");
+    ensure!(!done.out.contains("default/later") && !done.out.contains("devices are let in"), "{done:?}");
+    succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    fleet.wait_ready().await?;
+    until("a certificate that no denial may affect is accepted", WITHIN, || connect(&fleet, &later)).await?;
+    ensure!(is_rejected(&fleet, &revoked[0]).await? && is_rejected(&fleet, &revoked[1]).await?);
+
+    // A later denial is as careful, until the certificate is registered again.
+    let suspended = succeed(&fleet, "authority suspend other --wait").await?;
+    ensure!(suspended.err.contains("later") && is_rejected(&fleet, &later).await?, "{suspended:?}");
+    ensure!(fleet.status(0).await?.warnings.iter().any(|warning| warning.contains("default/later")));
+    register(&fleet, "later", &[&later.chain[0]]).await?;
+    succeed(&fleet, "certificate reactivate --issuer CN=Later --serial 0x01 --wait").await?;
+    succeed(&fleet, "authority revoke other --yes --wait").await?;
+    ensure!(!is_rejected(&fleet, &later).await?);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_upgrade_suspends_what_a_released_replay_missed() -> Result<()> {
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let fleet = start_released(&released).await?;
+    let revoked = revoke_after_a_backup(&fleet).await?;
+    let context = restore(&fleet, released.path("revoq-control")).await?;
+    replay(&fleet, &context).await?;
+    fleet.wait_ready().await?;
+    let wrongly_accepted = until("the release accepts it", WITHIN, || connect(&fleet, &revoked[0])).await?;
+
+    fleet.upgrade_replica(0).await?;
+    upgrade::until_upgraded(&fleet).await?;
+    wrongly_accepted.ended().await?;
+    ensure!(is_rejected(&fleet, &revoked[0]).await? && is_rejected(&fleet, &revoked[1]).await?);
+    let audit = succeed(&fleet, "audit list").await?.out;
+    ensure!(audit.lines().any(|line| line.contains("repair") && line.contains("default/by-root")), "{audit}");
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! Rolling upgrades from the second release, and the repair of what it left behind.
+
+use anyhow::{Result, ensure};
+use rcgen::KeyUsagePurpose;
+use revoq_tests::external::ExternalAuthority;
+use revoq_tests::faketime::FakeClock;
+use revoq_tests::process::run_with;
+use revoq_tests::released::{Released, SECOND};
+use revoq_tests::{Fleet, Host, Plan, until};
+
+use super::*;
+
+async fn is_upgraded(fleet: &Fleet) -> Result<bool> {
+    Ok(fleet.status(0).await?.features.iter().any(|name| name == "durable-revocation"))
+}
+
+pub(super) async fn until_upgraded(fleet: &Fleet) -> Result<()> {
+    until("the feature is in use", WITHIN, || async { Ok(is_upgraded(fleet).await?.then_some(())) }).await
+}
+
+async fn start(released: &Released, replicas: usize) -> Result<Fleet> {
+    let mut programs: Vec<_> =
+        (0..replicas).map(|n| (Host::Replica(n), released.path("revoq-control"))).collect();
+    programs.push((Host::Broker(0), released.path("revoq-broker")));
+    Fleet::start(Plan { replicas, brokers: 1, programs, ..Plan::default() }).await
+}
+
+/// Suspends the root, which must cut the session, and reactivates it.
+async fn cut_by_root(fleet: &Fleet, leaf: &Leaf) -> Result<()> {
+    let client = until("the device is accepted", WITHIN, || connect(fleet, leaf)).await?;
+    succeed(fleet, "authority suspend root --wait").await?;
+    client.ended().await?;
+    ensure!(is_rejected(fleet, leaf).await?);
+    succeed(fleet, "authority reactivate root --wait").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let fleet = start(&released, 3).await?;
+    let root = ExternalAuthority::root("Root")?;
+    let line =
+        root.intermediate_with("Line", |params| params.key_usages = vec![KeyUsagePurpose::DigitalSignature])?;
+    trust(&fleet, "root", &root, "").await?;
+    trust(&fleet, "line", &line, " --registration on-first-use").await?;
+    let pump = line.leaf("pump", 1)?;
+    for n in 0..3 {
+        cut_by_root(&fleet, &pump).await?;
+        fleet.upgrade_replica(n).await?;
+        fleet.agreed(WITHIN).await?;
+    }
+    cut_by_root(&fleet, &pump).await?;
+    // The old broker node could not carry these out in full.
+    for line in [
+        "certificate revoke --issuer CN=Line --serial 0x99 --yes",
+        "certificate revoke --authority root --issued-before now --yes",
+    ] {
+        let refused = run(&fleet, line).await?;
+        ensure!(refused.code == 4 && refused.err.contains("broker-1"), "{line}: {refused:?}");
+    }
+    succeed(&fleet, "authority suspend root --wait").await?;
+    ensure!(!is_upgraded(&fleet).await? && fleet.status(0).await?.denied == 1);
+
+    fleet.upgrade_broker(0).await?;
+    until_upgraded(&fleet).await?;
+    let is_repaired = || async { Ok((fleet.status(0).await?.denied == 0).then_some(())) };
+    until("the authority alone denies the certificate", WITHIN, is_repaired).await?;
+    ensure!(is_rejected(&fleet, &pump).await?);
+    succeed(&fleet, "authority reactivate root --wait").await?;
+    cut_by_root(&fleet, &pump).await?;
+    ensure!(
+        !is_rejected(&fleet, &with_issuer(line.leaf("new", 2)?, &line)).await?,
+        "the trusted intermediate keeps working"
+    );
+    ensure!(
+        fleet
+            .status(0)
+            .await?
+            .warnings
+            .iter()
+            .any(|warning| warning.contains("default/line lacks keyCertSign"))
+    );
+    fleet.agreed(WITHIN).await?;
+
+    let mut old = tokio::process::Command::new(released.path("revoqctl"));
+    let verified = run_with(old.args(["audit", "verify"]).env("REVOQ_CONTEXT", fleet.bundle_path())).await?;
+    ensure!(verified.code == 0, "the released revoqctl verifies entries with records: {verified:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned() -> Result<()> {
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let fleet = start(&released, 1).await?;
+    const WEEK_MS: u64 = 7 * 86_400_000;
+    let (revoked, deleted) =
+        (fleet.issue_for("revoked", WEEK_MS).await?, fleet.issue_for("deleted", WEEK_MS).await?);
+    succeed(&fleet, "device revoke revoked --yes").await?;
+    succeed(&fleet, "device delete deleted --yes").await?;
+    let clock = FakeClock::new(&fleet, 0)?;
+    clock.restart(&fleet, 0).await?;
+    clock.set(40 * 86_400)?;
+    let is_pruned = || async {
+        run(&fleet, "token create other").await?;
+        Ok(fleet.status(0).await.is_ok_and(|status| status.denied == 0).then_some(()))
+    };
+    until("the release prunes both denials", WITHIN, is_pruned).await?;
+    fleet.replica_process(0).kill().await?;
+    fleet.start_replica(0).await?;
+    fleet.wait_ready().await?;
+    until("the release accepts a revoked device", WITHIN, || connect(&fleet, &revoked.leaf)).await?;
+
+    fleet.upgrade_replica(0).await?;
+    fleet.upgrade_broker(0).await?;
+    until("both denials are back", WITHIN, || async {
+        Ok((fleet.status(0).await?.denied == 2).then_some(()))
+    })
+    .await?;
+    fleet.fence(0, fleet.status(0).await?.revision).await?;
+    ensure!(is_rejected(&fleet, &revoked.leaf).await? && is_rejected(&fleet, &deleted.leaf).await?);
+    Ok(())
+}
+
+/// Only `--long` exceeds the limit, which is fixed. The model test of `revoq-credentials` covers it with a limit of two.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()> {
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let (fleet, count) = (start(&released, 1).await?, if is_long() { 55_000 } else { 60 });
+    let root = ExternalAuthority::root("Root")?;
+    let line = root.intermediate("Line")?;
+    trust(&fleet, "root", &root, "").await?;
+    trust(&fleet, "line", &line, "").await?;
+    let sample = register_many(&fleet, &line, count).await?;
+    succeed(&fleet, "authority suspend root --wait").await?;
+    fleet.upgrade_replica(0).await?;
+    let done = run(&fleet, "authority revoke root --yes --wait").await?;
+    ensure!(
+        if count > 50_000 { done.code == 4 && done.err.contains("broker-1") } else { done.code == 0 },
+        "{done:?}"
+    );
+    fleet.upgrade_broker(0).await?;
+    for leaf in &sample {
+        ensure!(is_rejected(&fleet, leaf).await?, "the release's suspension now reaches every certificate");
+    }
+    Ok(())
+}
