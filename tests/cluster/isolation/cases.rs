@@ -4,18 +4,18 @@ use anyhow::{Result, ensure};
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::topics_client::TopicsClient;
-use revoq_tests::Lab;
 use tokio::time::timeout;
 use tonic::Code;
 
 use super::transport::grpc;
 use super::world::{
     ACME, PATIENCE, RIVAL, World, administrator, api_client, browser, call, call_on, change, message,
+    start_lab,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn administrators_and_tokens_stop_working_with_their_tenant() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = start_lab().await?;
     call::<()>(&lab, "Tenants.Create", message!(CreateTenantRequest, name: ACME)).await?;
     let (olga, token) = (administrator(&lab, ACME, "olga").await?, api_client(&lab, ACME, "ci").await?);
     let console = browser(&lab, olga.clone()).await?;
@@ -125,7 +125,7 @@ async fn a_tenant_sees_its_own_fences_refusals_and_topic_maps() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_tenant_names_its_own_tokens() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = start_lab().await?;
     let mut clients = Vec::new();
     for tenant in [ACME, RIVAL, "default"] {
         if tenant != "default" {

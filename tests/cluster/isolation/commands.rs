@@ -5,7 +5,7 @@ use revoq_tests::Lab;
 use revoq_tests::process::{Done, run_with};
 use serde_json::Value;
 
-use super::world::{ACME, ISSUER, RIVAL, World};
+use super::world::{ACME, ISSUER, RIVAL, World, start_lab};
 
 /// Runs a command line, with `REVOQ_TENANT` set to `variable` unless that is empty.
 async fn run(lab: &Lab, variable: &str, line: &str) -> Result<Done> {
@@ -63,7 +63,7 @@ async fn the_flag_and_the_variable_limit_commands_that_name_no_tenant() -> Resul
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tenants_administrator_need_not_name_it() -> Result<()> {
-    let lab = Lab::start(1, 1).await?;
+    let lab = start_lab().await?;
     lab.revoqctl_ok(&["tenant", "create", ACME]).await?;
     ensure!(
         run(&lab, ACME, "administrator issue olga --role administrator --out olga.toml").await?.code == 0

@@ -58,7 +58,8 @@ async fn check_isolation<R: Debug + PartialEq>(
     let by_id = table(&Aim { tenant: "", of: &world.rival, fresh: "new", spare: &world.rival.material });
     let foreign = [by_name, by_id].into_iter().flat_map(|all| all.into_iter().zip(&own));
     let foreign: Vec<_> = foreign.filter(|(case, own)| case != *own).map(|(case, _)| (case, false)).collect();
-    let before = world.state_outside_acme().await?;
+    let mut faults = Vec::new();
+    let mut before = world.state_outside_acme().await?;
     for (case, is_own) in foreign.into_iter().chain(own.into_iter().map(|case| (case, true))) {
         let reply = send(&case).await?;
         let is_expected = match case.expect {
@@ -66,12 +67,16 @@ async fn check_isolation<R: Debug + PartialEq>(
             Expect::Refused => !reply.is_ok,
             Expect::Harmless => true,
         };
-        ensure!(is_expected, "{} (own tenant: {is_own}): {reply}", case.name);
-        if let Some(secret) = world.leaked(&reply) {
-            anyhow::bail!("{} reveals {secret:?}: {reply}", case.name);
+        if !is_expected {
+            faults.push(format!("{} (own tenant: {is_own}): {reply}", case.name));
         }
+        faults
+            .extend(world.leaked(&reply).map(|secret| format!("{} reveals {secret:?}: {reply}", case.name)));
         let after = world.state_outside_acme().await?;
-        ensure!(after == before, "{} changed another tenant:\n{before}\n\n{after}", case.name);
+        let changed = before.lines().zip(after.lines()).filter(|(before, after)| before != after);
+        faults.extend(changed.map(|(before, after)| format!("{} changed {before} to {after}", case.name)));
+        before = after;
     }
+    ensure!(faults.is_empty(), "{}", faults.join("\n"));
     world.expect_no_message_for_rival().await
 }

@@ -85,6 +85,13 @@ pub(super) struct World {
     pub(super) spare: Material,
 }
 
+/// A cluster whose administrators may publish and follow messages.
+pub(super) async fn start_lab() -> Result<Lab> {
+    let lab = Lab::start(1, 1).await?;
+    lab.set("message_access", "allow").await?;
+    Ok(lab)
+}
+
 /// Calls an RPC as the cluster administrator.
 pub(super) async fn call<T: Message + Default>(lab: &Lab, name: &str, request: impl Message) -> Result<T> {
     call_on(lab.channel(0)?, name, request).await
@@ -143,7 +150,7 @@ pub(super) async fn browser(lab: &Lab, administrator: Channel) -> Result<Http> {
 
 impl World {
     pub(super) async fn start() -> Result<World> {
-        let lab = Lab::start(1, 1).await?;
+        let lab = start_lab().await?;
         lab.set("sessions", "replicated").await?;
         let acme = Box::pin(Tenant::create(&lab, ACME, "own")).await?;
         let rival = Box::pin(Tenant::create(&lab, RIVAL, "hidden")).await?;
