@@ -18,7 +18,7 @@ use super::{Case, Expect, check_coverage, check_isolation};
 type Rpc = Case<Vec<u8>>;
 
 /// For nodes and holders of a cluster secret, never for administrators.
-const INTERNAL: [&str; 29] = [
+const INTERNAL: [&str; 30] = [
     "Backups.AuditBySecret",
     "Backups.TakeBySecret",
     "Founding.Admit",
@@ -40,6 +40,7 @@ const INTERNAL: [&str; 29] = [
     "Node.LookUpUser",
     "Node.Watch",
     "Peer.Brokers",
+    "Peer.Clock",
     "Peer.Features",
     "Peer.Fence",
     "Peer.Liaise",
@@ -74,6 +75,7 @@ fn cluster() -> Vec<Rpc> {
         rpc("Cluster.RemoveNode", Refused, message!(RemoveNodeRequest, node: 2_u64)),
         rpc("Cluster.Resize", Refused, message!(ResizeRequest, replicas: seats)),
         rpc("Cluster.Restore", Refused, ()),
+        rpc("Cluster.AcceptClock", Refused, ()),
         rpc("Nodes.Drain", Refused, message!(DrainNodeRequest, node: "2")),
         rpc("Nodes.Undrain", Refused, message!(UndrainNodeRequest, node: "2")),
         rpc("Nodes.Rebalance", Refused, ()),
@@ -287,6 +289,7 @@ fn dry_runs(aim: &Aim<'_>) -> Vec<Rpc> {
             OwnOnly,
             message!(DeleteRetainedRequest, tenant: tenant, filter: "#", dry_run: true),
         ),
+        rpc("Cluster.AcceptClock", OwnOnly, message!(AcceptClockRequest, dry_run: true)),
         rpc("Nodes.Rebalance", OwnOnly, message!(RebalanceRequest, dry_run: true)),
         rpc("Settings.Rehearse", OwnOnly, message!(RehearseSettingRequest, key: "anonymous", value: "allow")),
     ];
