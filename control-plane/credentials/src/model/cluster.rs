@@ -133,10 +133,23 @@ impl Cluster {
         let mut until = query::restored(&self.store).expect(READS).expect("it was restored").replayed;
         while let Some(entry) = query::audit(&lost, until.number, 1).expect(READS).pop() {
             until = AuditHead { number: entry.number, hash: entry.hash };
+            self.trust_again(&lost, &entry);
             self.redo(entry);
         }
         self.commit(Operation::NoteReplay { until, is_complete: true }).expect("it finishes");
         self.events.clear();
+    }
+
+    /// An entry without a record lacks the authority's certificate. The replay lists it, and the operator trusts it again.
+    fn trust_again(&mut self, lost: &MemoryStore, entry: &AuditEntry) {
+        if entry.action != "authority.trust" || entry.outcome != "ok" || entry.record.is_some() {
+            return;
+        }
+        let (tenant, name) =
+            entry.subject.trim_start_matches("authority ").split_once('/').expect("it has a tenant");
+        let key = crate::keys::authority(&tenant.parse().expect("a name"), &name.parse().expect("a name"));
+        let authority = query::row(lost, &key).expect(READS).expect("authorities keep their rows");
+        self.commit(Operation::CreateAuthority { authority }).expect("it was trusted before");
     }
 
     fn redo(&mut self, mut entry: AuditEntry) {

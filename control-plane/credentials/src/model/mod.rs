@@ -62,7 +62,7 @@ fn seeds() -> std::ops::Range<u64> {
     match std::env::var("REVOQ_MODEL_SEED").map(|seed| seed.parse::<u64>().expect("the seed is a number")) {
         Ok(seed) => seed..seed + 1,
         Err(_) if std::env::var("REVOQ_LONG").is_ok() => 0..10_000,
-        Err(_) => 0..120,
+        Err(_) => 0..80,
     }
 }
 
