@@ -14,6 +14,9 @@ use super::post::{IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_MAX};
 
 const TOKEN: &str = "token";
 const PROBLEM: &str = "Problem";
+const TENANT: &str = "^[a-z0-9][a-z0-9._-]{0,63}$";
+/// A GET treats an empty `tenant` as absent.
+const TENANT_OR_EMPTY: &str = "^([a-z0-9][a-z0-9._-]{0,63})?$";
 /// Routes for which the parameter `tenant` is not advertised.
 const CLUSTER_WIDE: [&str; 3] = ["/api/v1/settings", "/api/v1/status", "/api/v1/tenants"];
 
@@ -48,9 +51,10 @@ pub(super) fn complete(mut document: OpenApi) -> OpenApi {
             post.as_mut().map(may_come_again);
         }
         let is_cluster_wide = CLUSTER_WIDE.iter().any(|prefix| path.starts_with(prefix));
-        for operation in [get, put, post, delete].into_iter().flatten() {
+        for (operation, tenant) in [(get, TENANT_OR_EMPTY), (put, TENANT), (post, TENANT), (delete, TENANT)] {
+            let Some(operation) = operation else { continue };
             if !is_cluster_wide {
-                may_be_scoped(operation);
+                may_be_scoped(operation, tenant);
             }
             let problem = RefOr::Ref(Ref::new(format!("#/components/responses/{PROBLEM}")));
             operation.responses.responses.insert("default".to_owned(), problem);
@@ -60,8 +64,8 @@ pub(super) fn complete(mut document: OpenApi) -> OpenApi {
 }
 
 /// Documents `tenant` on routes that would otherwise cover every tenant.
-fn may_be_scoped(operation: &mut Operation) {
-    let name = ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[a-z0-9][a-z0-9._-]{0,63}$"));
+fn may_be_scoped(operation: &mut Operation, pattern: &str) {
+    let name = ObjectBuilder::new().schema_type(Type::String).pattern(Some(pattern));
     let scope = ParameterBuilder::new()
         .name("tenant")
         .parameter_in(ParameterIn::Query)
