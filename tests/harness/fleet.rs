@@ -16,8 +16,8 @@ use crate::daemon::Daemon;
 use crate::disk::SmallDisk;
 use crate::hosts::{Host, Hosts, Listener};
 use crate::http;
-use crate::process::binary;
 use crate::wait::until;
+use binary;
 
 /// A process serves within this, on the busiest machine.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
@@ -274,7 +274,7 @@ impl Fleet {
     /// Stops replica `n`, starts it with today's program, and waits until the cluster is ready.
     pub async fn upgrade_replica(&self, n: usize) -> Result<()> {
         self.replica_process(n).terminate(STARTS_WITHIN).await?;
-        self.replica_process(n).replace_program(crate::process::binary("revoq-control")?).await;
+        self.replica_process(n).replace_program(binary("revoq-control")?).await;
         self.start_replica(n).await?;
         self.wait_ready().await
     }
@@ -282,7 +282,7 @@ impl Fleet {
     /// Stops broker `n`, starts it with today's program, and waits until it is ready.
     pub async fn upgrade_broker(&self, n: usize) -> Result<()> {
         self.broker_process(n).terminate(STARTS_WITHIN).await?;
-        self.broker_process(n).replace_program(crate::process::binary("revoq-broker")?).await;
+        self.broker_process(n).replace_program(binary("revoq-broker")?).await;
         self.start_broker(n).await?;
         self.broker_ready(n, STARTS_WITHIN).await
     }

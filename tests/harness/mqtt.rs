@@ -48,7 +48,12 @@ pub fn tls(
         .with_protocol_versions(versions)?
         .with_root_certificates(roots);
     Ok(Arc::new(match leaf {
-        Some(leaf) => builder.with_client_auth_cert(leaf.chain.clone(), leaf.key.clone_key())?,
+        // `with_client_auth_cert` would reject an X.509 v1 certificate.
+        Some(leaf) => {
+            let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&leaf.key)?;
+            let certified = rustls::sign::CertifiedKey::new(leaf.chain.clone(), key);
+            builder.with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)))
+        }
         None => builder.with_no_client_auth(),
     }))
 }

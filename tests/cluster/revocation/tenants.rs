@@ -51,7 +51,7 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
     succeed(&lab, "certificate register pump pump.pem --tenant a").await?;
     let mut overlapping = session(&lab, &direct).await?;
     let scoped = succeed(&lab, "authority suspend root --tenant b --wait").await?;
-    ensure!(scoped.err.contains("keep working") || scoped.err.contains("tenant a has 1"), "{scoped:?}");
+    ensure!(scoped.err.contains("tenant a has 1"), "{scoped:?}");
     overlapping.ping().await?;
     lab.cluster.shutdown().await;
     Ok(())

@@ -20,7 +20,8 @@ pub(super) fn forbidden(what: &str) -> Error {
     ))
 }
 
-/// The warnings for a denial of an external authority. Only a cluster-wide call learns who is affected.
+/// The warnings for a denial of an external authority. Only a caller that may see every tenant learns who is affected,
+/// even if it named a tenant: it has to, to name the authority.
 pub(super) fn warnings(
     reader: &dyn Reader,
     permit: Permit<'_>,
@@ -36,11 +37,11 @@ pub(super) fn warnings(
             some_of(devices.iter())
         )
     };
-    let mut warnings: Vec<String> = match permit.tenant() {
+    let mut warnings: Vec<String> = match permit.caller().bound_to() {
         Some(_) if overlaps.is_empty() => Vec::new(),
         Some(_) => vec![format!(
             "certificates below authority {path} are in use outside its tenant and keep working: have a cluster administrator \
-             repeat this command without a tenant, with --dry-run, to list them"
+             repeat this command with --dry-run to list them"
         )],
         None => overlaps.iter().map(describe).collect(),
     };

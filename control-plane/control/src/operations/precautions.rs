@@ -16,6 +16,31 @@ pub(super) const REMEDY: &str = "restored from an audit entry that does not name
                                  suspended: register it again, then reactivate or revoke it";
 
 impl Operations {
+    /// Suspends them, unless this is a dry run, and returns the warning that names their devices.
+    pub(super) async fn precautions_warning(
+        &self,
+        permit: Permit<'_>,
+        operation: &Operation,
+        dry_run: bool,
+    ) -> Result<Option<String>, Error> {
+        // Other selectors name their credentials exactly, and need not wait for another read.
+        if let Operation::Transition { selector, .. } = operation
+            && !matches!(
+                selector,
+                Selector::Authority { .. } | Selector::IssuedBefore { .. } | Selector::Label { .. }
+            )
+        {
+            return Ok(None);
+        }
+        let certificates = match dry_run {
+            true => plan::precautions(&self.read(permit).await?, operation)?,
+            false => self.take_precautions(permit, operation).await?,
+        };
+        let devices = some_of(certificates.iter().map(|certificate| &certificate.device));
+        Ok((!certificates.is_empty())
+            .then(|| format!("a certificate of each of the devices {devices} was {REMEDY}")))
+    }
+
     /// Suspends them, and returns them.
     pub(super) async fn take_precautions(
         &self,
@@ -45,10 +70,4 @@ impl Operations {
             Err(error) => Err(error),
         }
     }
-}
-
-/// The warning that names their devices.
-pub(super) fn warning(certificates: &[Certificate]) -> Option<String> {
-    let devices = some_of(certificates.iter().map(|certificate| &certificate.device));
-    (!certificates.is_empty()).then(|| format!("a certificate of each of the devices {devices} was {REMEDY}"))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use revoq_credentials::limits::COMMENT_BYTES_MAX;
-use revoq_credentials::plan::{self, Link};
+use revoq_credentials::plan::Link;
 use revoq_credentials::{
     Authority, Change, Event, Feature, NodeId, Operation, Outcome, Refusal, Revision, Selector, Serial,
     State, Transition, query,
@@ -14,7 +14,7 @@ use tokio_stream::Stream;
 use tonic::Status;
 use tracing::warn;
 
-use super::{Asked, Operations, audit, overlaps, precautions, warnings};
+use super::{Asked, Operations, audit, overlaps, warnings};
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::fences::FenceUpdate;
@@ -154,16 +154,13 @@ impl Operations {
         if let Some(External { authority, .. }) = external.as_ref().filter(|_| is_denial) {
             warnings.extend(overlaps::warnings(&self.read(permit).await?, permit, authority)?);
         }
+        if is_denial {
+            warnings.extend(self.precautions_warning(permit, &operation, dry_run).await?);
+        }
         let done = if dry_run {
-            warnings.extend(precautions::warning(&plan::precautions(&self.read(permit).await?, &operation)?));
-            self.rehearse_transition(
-                permit,
-                operation,
-                external.map(|external| external.links).unwrap_or_default(),
-            )
-            .await
+            let links = external.map(|external| external.links).unwrap_or_default();
+            self.rehearse_transition(permit, operation, links).await
         } else {
-            warnings.extend(precautions::warning(&self.take_precautions(permit, &operation).await?));
             self.carry_out(permit, operation, external, is_denial).await
         };
         Ok(Transitioned { warnings, ..self.or_repeat(permit, dry_run, done).await? })
