@@ -16,8 +16,8 @@ use crate::daemon::Daemon;
 use crate::disk::SmallDisk;
 use crate::hosts::{Host, Hosts, Listener};
 use crate::http;
+use crate::process::binary;
 use crate::wait::until;
-use binary;
 
 /// A process serves within this, on the busiest machine.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
