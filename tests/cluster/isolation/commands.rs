@@ -50,7 +50,7 @@ async fn the_flag_and_the_variable_limit_commands_that_name_no_tenant() -> Resul
         ("administrator issue olga --role operator".to_owned(), 0),
         ("access remove ci".to_owned(), 0),
         ("session list --tenant acne".to_owned(), 3),
-        ("setting list".to_owned(), 0),
+        ("setting get lease".to_owned(), 0),
         ("setting set anonymous allow --tenant acme".to_owned(), 2),
     ] {
         let done = run(lab, ACME, &line).await?;

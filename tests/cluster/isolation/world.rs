@@ -1,5 +1,5 @@
 //! A cluster with the tenants `acme` and `rival`. Both use the same names, client ids and serial numbers. Everything that only
-//! `rival` has is marked with the word "hidden".
+//! `rival` has is marked with the word "covert".
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -79,6 +79,8 @@ pub(super) struct Aim<'a> {
 
 pub(super) struct World {
     pub(super) lab: Lab,
+    /// Of the cluster administrator. Reading the state takes many calls, which share this connection.
+    observer: Channel,
     pub(super) acme: Tenant,
     pub(super) rival: Tenant,
     /// Not known to the cluster.
@@ -153,8 +155,14 @@ impl World {
         let lab = start_lab().await?;
         lab.set("sessions", "replicated").await?;
         let acme = Box::pin(Tenant::create(&lab, ACME, "own")).await?;
-        let rival = Box::pin(Tenant::create(&lab, RIVAL, "hidden")).await?;
-        Ok(World { lab, acme, rival, spare: Material::new("spare", "spare-token-text-0123456789")? })
+        let rival = Box::pin(Tenant::create(&lab, RIVAL, "covert")).await?;
+        Ok(World {
+            observer: lab.channel(0)?,
+            lab,
+            acme,
+            rival,
+            spare: Material::new("spare", "spare-token-text-0123456789")?,
+        })
     }
 
     /// For requests about `acme` that do not name it.
@@ -165,7 +173,7 @@ impl World {
     /// A name or id of `rival` that the response contains and the request did not.
     pub(super) fn leaked(&self, reply: &Reply) -> Option<String> {
         let Tenant { pump, registered, token_id, .. } = &self.rival;
-        let texts = [RIVAL, "hidden", token_id, &pump.certificate.id, &registered.id].map(str::as_bytes);
+        let texts = [RIVAL, "covert", token_id, &pump.certificate.id, &registered.id].map(str::as_bytes);
         let fingerprints = [&pump.certificate.fingerprint[..], &registered.fingerprint[..]];
         let is_leaked = |secret: &&[u8]| contains(&reply.received, secret) && !contains(&reply.sent, secret);
         texts.into_iter().chain(fingerprints).find(is_leaked).map(|secret| secret.escape_ascii().to_string())
@@ -173,12 +181,14 @@ impl World {
 
     /// The state of the other tenants and of the cluster itself.
     pub(super) async fn state_outside_acme(&self) -> Result<String> {
-        let lab = &self.lab;
-        let tenants: v1::ListTenantsResponse = call(lab, "Tenants.List", ()).await?;
-        let settings: v1::ListSettingsResponse = call(lab, "Settings.List", ()).await?;
-        let mut people: v1::ListAdministratorsResponse = call(lab, "Administrators.List", ()).await?;
+        let observer = &self.observer;
+        let mut tenants: v1::ListTenantsResponse = call_on(observer.clone(), "Tenants.List", ()).await?;
+        let settings: v1::ListSettingsResponse = call_on(observer.clone(), "Settings.List", ()).await?;
+        let mut people: v1::ListAdministratorsResponse =
+            call_on(observer.clone(), "Administrators.List", ()).await?;
+        tenants.tenants.retain(|one| one.name != ACME);
         people.administrators.retain(|one| one.tenant != ACME);
-        let (rival, default) = (state_of(lab, RIVAL).await?, state_of(lab, "default").await?);
+        let (rival, default) = (state_of(observer, RIVAL).await?, state_of(observer, "default").await?);
         Ok(format!(
             "{:?}\n{:?}\n{:?}\n{rival}{default}",
             tenants.tenants, settings.settings, people.administrators
@@ -187,8 +197,8 @@ impl World {
 
     /// Everything, including the length of the audit log.
     pub(super) async fn whole_state(&self) -> Result<String> {
-        let audit: v1::ListAuditResponse = call(&self.lab, "Audit.List", ()).await?;
-        let (others, acme) = (self.state_outside_acme().await?, state_of(&self.lab, ACME).await?);
+        let audit: v1::ListAuditResponse = call_on(self.observer.clone(), "Audit.List", ()).await?;
+        let (others, acme) = (self.state_outside_acme().await?, state_of(&self.observer, ACME).await?);
         Ok(format!("{} audit entries\n{others}{acme}", audit.last))
     }
 
@@ -202,11 +212,15 @@ impl World {
     }
 }
 
-async fn state_of(lab: &Lab, tenant: &str) -> Result<String> {
+async fn state_of(observer: &Channel, tenant: &str) -> Result<String> {
     let mut state = String::new();
     macro_rules! add {
         ($name:literal, $request:expr, $Response:ident.$field:ident) => {
-            writeln!(state, "{:?}", call::<v1::$Response>(lab, $name, $request).await?.$field)?
+            writeln!(
+                state,
+                "{:?}",
+                call_on::<v1::$Response>(observer.clone(), $name, $request).await?.$field
+            )?
         };
     }
     add!(
