@@ -312,26 +312,7 @@ mod tests {
             denial(State::Deleted, None),
             Change::Allowed(Fingerprint([2; 32])),
             Change::Tenant { name: "acme".parse().expect("valid"), state: State::Active, created: Millis(3) },
-            Change::Authority(AuthorityView {
-                tenant: "acme".parse().expect("valid"),
-                name: "factory".parse().expect("valid"),
-                state: State::Suspended,
-                der: vec![0x30, 0],
-                fingerprint: Fingerprint([4; 32]),
-                not_before: Millis(1),
-                not_after: Millis(2),
-                created: Millis(3),
-                signs: false,
-                first_use: Some(
-                    FirstUse::new(
-                        true,
-                        Template::common_name(),
-                        [(site(), "7".parse().expect("valid"))].into(),
-                    )
-                    .expect("valid"),
-                ),
-                changed: Some(Revision(4)),
-            }),
+            Change::Authority(authority()),
             Change::SerialRevoked(RevokedSerial {
                 tenant: acme(),
                 issuer: vec![0x30, 0],
@@ -371,6 +352,25 @@ mod tests {
                 Attachment::Label(site(), Some("".parse().expect("valid"))),
             ),
         ]
+    }
+
+    fn authority() -> AuthorityView {
+        AuthorityView {
+            tenant: "acme".parse().expect("valid"),
+            name: "factory".parse().expect("valid"),
+            state: State::Suspended,
+            der: vec![0x30, 0],
+            fingerprint: Fingerprint([4; 32]),
+            not_before: Millis(1),
+            not_after: Millis(2),
+            created: Millis(3),
+            signs: false,
+            first_use: Some(
+                FirstUse::new(true, Template::common_name(), [(site(), "7".parse().expect("valid"))].into())
+                    .expect("valid"),
+            ),
+            changed: Some(Revision(4)),
+        }
     }
 
     fn acme() -> TenantName {
