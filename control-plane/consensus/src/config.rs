@@ -29,6 +29,8 @@ pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a membership change may take, including catch-up.
 pub(crate) const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a new replica may take to respond to the leader for the first time.
+pub(crate) const LEARNER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a snapshot may take to transfer and install.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 

@@ -3,16 +3,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{BasicNode, ChangeMembers};
+use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use revoq_proto::v1::raft_call::Kind;
 use tokio::time::{sleep, timeout};
 
 use crate::Error;
-use crate::config::MEMBERSHIP_TIMEOUT;
+use crate::config::{LEARNER_RESPONSE_TIMEOUT, MEMBERSHIP_TIMEOUT};
 use crate::forward::{MembershipChange, write_error};
 use crate::group::{Group, Member};
 use crate::machine::Machine;
-use crate::types::encode;
+use crate::types::{TypeConfig, encode};
 
 /// The delay between retries while another membership change is in progress.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -79,8 +79,8 @@ impl<M: Machine> Group<M> {
         if new.is_empty() { Ok(()) } else { self.commit(ChangeMembers::AddVoterIds(new)).await }
     }
 
-    /// Adds a learner and waits until it lags by less than one compaction. Returns false if it is already a
-    /// voter.
+    /// Adds a learner and waits until it responds and lags by less than one compaction. Returns false if it is
+    /// already a voter.
     async fn add_learner(&self, node: u64, address: &str) -> Result<bool, Error> {
         let at = BasicNode::new(address);
         match self.member(node) {
@@ -91,7 +91,27 @@ impl<M: Machine> Group<M> {
             _ => {}
         }
         self.raft().add_learner(node, at, true).await.map_err(write_error)?;
+        self.wait_for_response(node).await?;
         Ok(true)
+    }
+
+    /// While the log is short, a learner that is down lags so little that it counts as caught up. As a voter it
+    /// could cost the group its quorum.
+    async fn wait_for_response(&self, node: u64) -> Result<(), Error> {
+        let has_responded = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics
+                .heartbeat
+                .as_ref()
+                .and_then(|acknowledged| acknowledged.get(&node))
+                .is_some_and(Option::is_some)
+        };
+        let wait = self.raft().wait(Some(LEARNER_RESPONSE_TIMEOUT));
+        match wait.metrics(has_responded, "a response from the learner").await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(Error::Membership(format!(
+                "replica {node} did not respond within {LEARNER_RESPONSE_TIMEOUT:?}"
+            ))),
+        }
     }
 
     async fn remove_local(&self, node: u64) -> Result<(), Error> {

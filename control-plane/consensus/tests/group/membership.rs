@@ -86,6 +86,24 @@ async fn a_replica_with_an_empty_disk_is_restored_under_load() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_replica_that_is_down_does_not_become_a_voter() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let mut replicas = cluster(root.path(), 1).await?;
+    let down = Replica::start(config(2), &root.path().join("2"), None).await?.kill().await;
+    let address = down.address.clone();
+    let added = replicas[0].run(|group| async move { group.add_replica(2, &address).await }).await;
+    ensure!(matches!(added, Err(Error::Membership(_))), "{added:?}");
+    replicas[0].propose("alone=1").await?;
+
+    let address = down.address.clone();
+    replicas.push(down.start().await?);
+    replicas[0].run(|group| async move { group.add_replica(2, &address).await }).await?;
+    let members = replicas[0].group.status().members;
+    ensure!(members.iter().filter(|member| member.voter).count() == 2, "{members:?}");
+    wait_for_convergence(&replicas).await
+}
+
+#[tokio::test]
 async fn a_removed_replica_no_longer_counts() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 3).await?;
