@@ -1,25 +1,26 @@
-//! What changes the state of messages.
+//! Commands that change the state of the message log.
 
 use minicbor::{Decode, Encode};
 
 use crate::{Position, Process};
 
-/// Shared subscriptions that one command may name.
+/// The maximum number of shared subscriptions in one command.
 pub const GROUPS_MAX: usize = 16;
 
-/// Retained messages that one command may name.
+/// The maximum number of retained messages in one command.
 pub const FETCHED_MAX: usize = 32;
 
-/// Wills that one command may decide.
+/// The maximum number of will decisions in one command.
 pub const WILLS_MAX: usize = 1000;
 
-/// Whose session it is. A client id belongs to its device: another device with the same one has another session.
+/// The owner of a session. Client IDs are scoped to a device: another device that uses the same ID has a
+/// separate session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Client<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub tenant: &'b str,
-    /// The name of the device; empty for clients that showed nothing.
+    /// The name of the device; empty for an anonymous client.
     #[b(1)]
     pub device: &'b str,
     /// The client identifier.
@@ -27,132 +28,135 @@ pub struct Client<'b> {
     pub id: &'b str,
 }
 
-/// A session as its holder names it. What an earlier holder says is not heard any more.
+/// A session, as identified by its current holder. Commands from an earlier holder are rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Session<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub tenant: &'b str,
-    /// Where the session began: it keeps this number.
+    /// The position at which the session was created, which is its permanent number.
     #[n(1)]
     pub number: Position,
-    /// Where it was claimed last.
+    /// The position of the latest claim.
     #[n(2)]
     pub claim: Position,
 }
 
-/// A command of a broker node, or of the leader. A new meaning is a new command: what one of these does never changes.
+/// A command from a broker node or the leader. The behavior of an existing command never changes: new
+/// behavior needs a new command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Command<'b> {
-    /// A client connects.
+    /// Claims a client ID for a new connection.
     #[n(0)]
     Claim(#[b(0)] Claim<'b>),
-    /// Its connection has ended.
+    /// Reports that a connection has ended.
     #[n(1)]
     Detach(#[b(0)] Detach<'b>),
-    /// A kept session subscribes.
+    /// Adds a subscription to a persistent session.
     #[n(2)]
     Subscribe(#[b(0)] Subscribe<'b>),
-    /// A kept session does not subscribe to this filter any more.
+    /// Removes a subscription from a persistent session.
     #[n(3)]
     Unsubscribe {
-        /// Which.
+        /// The session that unsubscribes.
         #[b(0)]
         session: Session<'b>,
         /// The topic filter.
         #[b(1)]
         filter: &'b str,
     },
-    /// A message that somebody kept wants, or that is to be retained.
+    /// Publishes a message that is retained, or that a persistent session subscribes to.
     #[n(4)]
     Publish(#[b(0)] Publish<'b>),
-    /// PUBREL came: this identifier may stand for another message.
+    /// Releases a packet identifier for reuse after PUBREL.
     #[n(5)]
     Forget {
-        /// Whose.
+        /// The session that published the message.
         #[b(0)]
         session: Session<'b>,
         /// The packet identifier.
         #[n(1)]
         packet_id: u16,
     },
-    /// Messages of QoS 2 are about to be sent for the first time, or the connection ends and these of QoS 1 are not acknowledged.
+    /// Records in-flight messages: QoS 2 messages before they are first sent, or QoS 1 messages that are
+    /// unacknowledged when the connection ends.
     #[n(6)]
     Sent {
-        /// To whom.
+        /// The receiving session.
         #[b(0)]
         session: Session<'b>,
-        /// Under which identifiers.
+        /// The messages and their packet identifiers.
         #[n(1)]
         exchanges: Vec<Exchange>,
     },
-    /// PUBREC came for these: the client has the messages, and they are never sent again.
+    /// Records PUBREC: the client has these messages, so they are never sent again.
     #[n(7)]
     Received {
-        /// From whom.
+        /// The session whose client sent PUBREC.
         #[b(0)]
         session: Session<'b>,
         /// The packet identifiers.
         #[n(1)]
         packet_ids: Vec<u16>,
     },
-    /// How far a session has come.
+    /// Reports the delivery progress of a session.
     #[n(8)]
     Progress {
-        /// Which.
+        /// The session that made progress.
         #[b(0)]
         session: Session<'b>,
-        /// Everything up to here is done with.
+        /// All messages up to this position are finished.
         #[n(1)]
         floor: Position,
-        /// Messages that are done with since the last report: acknowledged, expired or given up.
+        /// Messages finished since the last report: acknowledged, expired or abandoned.
         #[n(2)]
         finished: Vec<Position>,
-        /// Identifiers of QoS 2 for which PUBCOMP came.
+        /// QoS 2 packet identifiers for which PUBCOMP has arrived.
         #[n(3)]
         completed: Vec<u16>,
     },
-    /// The leader: this process of a broker node is served from now on, and no other one of that node.
+    /// From the leader: accept commands from this broker process, and from no other process of its node.
     #[n(9)]
     Greet(#[n(0)] Process),
-    /// The leader: do what time brings, as far as the time of the entry.
+    /// From the leader: run the timers that are due at the entry's time.
     #[n(10)]
     Tick,
-    /// The leader: a process is gone. Its clients are away.
+    /// From the leader: a broker process is lost, so its clients are offline.
     #[n(11)]
     Lost(#[n(0)] Process),
-    /// The leader: a credential has ended, and with it the sessions that used it.
+    /// From the leader: a credential is no longer valid, so the sessions that used it end.
     #[n(12)]
     Purge(#[n(0)] Purge),
-    /// The leader: nobody needs the messages that wait by a filter up to here.
+    /// From the leader: remove messages that are no longer needed from a filter's queue.
     #[n(13)]
     Sweep(#[b(0)] Sweep<'b>),
-    /// An administrator, or the end of a tenant: something that is kept goes.
+    /// Deletes stored state, at an administrator's request or because its tenant was deleted.
     #[n(14)]
     Discard(#[b(0)] Discard<'b>),
-    /// A message that nobody else took, for members of shared subscriptions whose sessions are kept.
+    /// Queues a message that no other member accepted for the persistent members of shared subscriptions.
     #[n(15)]
     Share(#[b(0)] Share<'b>),
-    /// A kept session has read retained messages for a subscription.
+    /// Queues the retained messages that a persistent session has read for a subscription.
     #[n(16)]
     Fetch(#[b(0)] Fetch<'b>),
-    /// The process was silent for so long that its clients count as away; but this one is connected still.
+    /// Reports that a client is still connected, after its process was silent for so long that its clients
+    /// were marked offline.
     #[n(17)]
     Return {
-        /// Whose connection.
+        /// The connected client.
         #[b(0)]
         client: Client<'b>,
-        /// Where it was claimed.
+        /// The position of the connection's claim.
         #[n(1)]
         claim: Position,
     },
-    /// The will that stands here was published to all who are not served by the log.
+    /// Confirms that the will at this position was published to the subscribers that the log does not serve.
     #[n(18)]
     Spoken(#[n(0)] Position),
-    /// The leader: apply this rule from here on. Every replica must know it.
+    /// From the leader: apply this rule from this position on. Every replica must support it.
     #[n(19)]
     Enable(#[n(0)] Rule),
-    /// The leader: publish or drop pending wills, at most [`WILLS_MAX`].
+    /// From the leader: publish or drop pending wills, at most [`WILLS_MAX`].
     #[n(20)]
     DecideWills(#[n(0)] Vec<WillDecision>),
 }
@@ -183,25 +187,26 @@ pub struct WillDecision {
 /// See [`Command::Claim`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Claim<'b> {
-    /// Who connects.
+    /// The connecting client.
     #[b(0)]
     pub client: Client<'b>,
-    /// An earlier session ends.
+    /// Whether to end any existing session.
     #[n(1)]
     pub clean_start: bool,
-    /// Seconds for which the session is kept once its connection has ended; `u32::MAX` is for ever.
+    /// The session expiry interval, in seconds after the connection ends. `u32::MAX` means never.
     #[n(2)]
     pub expiry_s: u32,
-    /// Of the credentials that the client showed.
+    /// The credentials with which the client authenticated.
     #[n(3)]
     pub fingerprints: Vec<Fingerprint>,
-    /// The revision of credentials at which it was let in.
+    /// The credential revision at which the client was accepted.
     #[n(4)]
     pub revision: u64,
-    /// What is published if the client does not say goodbye.
+    /// The will, which is published unless the client disconnects cleanly.
     #[b(5)]
     pub will: Option<Will<'b>>,
-    /// Nobody waits for it any more after this time of the log: it comes too late then, and takes over nobody.
+    /// The deadline in log time. After it, the node has stopped waiting, so the claim is rejected and takes
+    /// over no connection.
     #[n(6)]
     pub until: Option<u64>,
     /// Instead of `will`, if the client may not publish it at present. It is stored only under [`Rule::AuthorizeWills`].
@@ -209,7 +214,7 @@ pub struct Claim<'b> {
     pub denied_will: Option<Will<'b>>,
 }
 
-/// Names a credential.
+/// Identifies a credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Fingerprint(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 32]);
@@ -217,10 +222,11 @@ pub struct Fingerprint(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 32]);
 /// A client's last will.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Will<'b> {
-    /// In the wire form of `revoq-message`, without age: its expiry interval begins when it is published.
+    /// The message in the `revoq-message` wire format, without an age: its expiry interval starts when it is
+    /// published.
     #[cbor(b(0), with = "minicbor::bytes")]
     pub message: &'b [u8],
-    /// Seconds from the end of the connection on.
+    /// The will delay, in seconds after the connection ends.
     #[n(1)]
     pub delay_s: u32,
 }
@@ -228,20 +234,21 @@ pub struct Will<'b> {
 /// See [`Command::Detach`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Detach<'b> {
-    /// Whose connection.
+    /// The client whose connection ended.
     #[b(0)]
     pub client: Client<'b>,
-    /// Where it was claimed.
+    /// The position of the connection's claim.
     #[n(1)]
     pub claim: Position,
     /// As in [`Claim`]: DISCONNECT may have changed it.
     #[n(2)]
     pub expiry_s: u32,
-    /// The client said goodbye, or is not to be heard any more. Of a connection that was taken over this counts for one second: then
-    /// its will is published.
+    /// Whether to discard the will, because the client disconnected cleanly or may no longer publish. After a
+    /// takeover, this must arrive within one second, or the will is published.
     #[n(3)]
     pub is_will_void: bool,
-    /// Data streams that the session ever had, as far as the connection knows: the next one has the next number.
+    /// The number of data streams that the session has ever opened, as known to this connection. Stream
+    /// numbering continues from it.
     #[n(4)]
     pub streams_opened: u32,
     /// Present if the client left a will. Under [`Rule::AuthorizeWills`] it overrides `is_will_void`.
@@ -263,16 +270,17 @@ pub enum WillCheck {
 /// See [`Command::Subscribe`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Subscribe<'b> {
-    /// Who subscribes.
+    /// The subscribing session.
     #[b(0)]
     pub session: Session<'b>,
     /// The topic filter.
     #[b(1)]
     pub filter: &'b str,
-    /// Options and identifier, in the wire form of `revoq-message`.
+    /// The subscription options and identifier, in the `revoq-message` wire format.
     #[cbor(b(2), with = "minicbor::bytes")]
     pub terms: &'b [u8],
-    /// Of a shared subscription: the number by which broker nodes name it. It follows from the filter alone.
+    /// For a shared subscription, the number by which broker nodes identify it. It is derived from the filter
+    /// alone.
     #[n(3)]
     pub group: Option<u64>,
 }
@@ -283,16 +291,18 @@ pub struct Publish<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub tenant: &'b str,
-    /// The kept session that publishes it, if one does.
+    /// The publisher's session, if it is persistent.
     #[b(1)]
     pub session: Option<Session<'b>>,
-    /// With QoS 2 from a kept session: if it is known, the message was published before. Else 0.
+    /// The packet identifier for QoS 2 from a persistent session, and otherwise 0. An identifier that is
+    /// already recorded marks the message as a duplicate.
     #[n(2)]
     pub packet_id: u16,
-    /// In the wire form of `revoq-message`.
+    /// The message, in the `revoq-message` wire format.
     #[cbor(b(3), with = "minicbor::bytes")]
     pub message: &'b [u8],
-    /// Shared subscriptions of which a member here is to have it, at most [`GROUPS_MAX`].
+    /// The shared subscriptions in which a persistent member should receive the message, at most
+    /// [`GROUPS_MAX`].
     #[n(4)]
     pub groups: Vec<u64>,
 }
@@ -303,7 +313,7 @@ pub struct Share<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub tenant: &'b str,
-    /// In the wire form of `revoq-message`.
+    /// The message, in the `revoq-message` wire format.
     #[cbor(b(1), with = "minicbor::bytes")]
     pub message: &'b [u8],
     /// As in [`Publish`].
@@ -314,25 +324,25 @@ pub struct Share<'b> {
 /// See [`Command::Fetch`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Fetch<'b> {
-    /// Who subscribes.
+    /// The subscribing session.
     #[b(0)]
     pub session: Session<'b>,
     /// The topic filter.
     #[b(1)]
     pub filter: &'b str,
-    /// Those above QoS 0, at most [`FETCHED_MAX`]: they wait for the session from now on. One that is not retained any more has come to it
-    /// as a newer one.
+    /// The messages above QoS 0 to queue for the session, at most [`FETCHED_MAX`]. A message that is no
+    /// longer retained is skipped, because the session has received its replacement.
     #[b(2)]
     pub messages: Vec<Stands<'b>>,
-    /// Behind which topic the next ones are; `None`: these were the last.
+    /// The topic after which the next page starts, or `None` if this is the last page.
     #[b(3)]
     pub next: Option<&'b str>,
 }
 
-/// Which message is retained of a topic.
+/// A reference to the retained message of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Stands<'b> {
-    /// Where it stands in the log.
+    /// The position of the message in the log.
     #[n(0)]
     pub position: Position,
     /// Its topic.
@@ -340,16 +350,16 @@ pub struct Stands<'b> {
     pub topic: &'b str,
 }
 
-/// A message on its way to a client: of QoS 2, or one of QoS 1 that was not acknowledged when the connection ended.
+/// A message in flight to a client: either QoS 2, or QoS 1 and unacknowledged when the connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Exchange {
-    /// Of all its packets.
+    /// The packet identifier of the exchange.
     #[n(0)]
     pub packet_id: u16,
-    /// The message; `None`: the client has it, and PUBREL is to be sent.
+    /// The message, or `None` if the client has received it and PUBREL is next.
     #[n(1)]
     pub message: Option<Position>,
-    /// It was sent with QoS 1.
+    /// Whether it was sent with QoS 1.
     #[n(2)]
     pub is_at_least_once: bool,
 }
@@ -357,10 +367,10 @@ pub struct Exchange {
 /// See [`Command::Purge`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Purge {
-    /// Of the credential.
+    /// The credential that is no longer valid.
     #[n(0)]
     pub fingerprint: Fingerprint,
-    /// The revision that ended it: who was let in before that is judged again.
+    /// The revision that invalidated it. Clients accepted at an earlier revision must be evaluated again.
     #[n(1)]
     pub revision: u64,
     /// Whether the wills of those sessions are published.
@@ -377,7 +387,7 @@ pub struct Sweep<'b> {
     /// The number of the filter.
     #[n(1)]
     pub filter: Position,
-    /// Up to this message.
+    /// The position of the last message to remove.
     #[n(2)]
     pub until: Position,
 }
@@ -385,16 +395,17 @@ pub struct Sweep<'b> {
 /// See [`Command::Discard`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Discard<'b> {
-    /// A session, with what waits for it.
+    /// A session and its queued messages.
     #[n(0)]
     Session {
-        /// Whose.
+        /// The owner of the session.
         #[b(0)]
         client: Client<'b>,
-        /// Its number: one that the client has begun since is another.
+        /// The session number, so that a newer session of the same client is not affected.
         #[n(1)]
         number: Position,
-        /// Also while the client is connected: its connection ends as if another one had taken the client id.
+        /// Whether to delete the session even if the client is connected. The connection then ends as in a
+        /// takeover.
         #[n(2)]
         disconnects: bool,
     },
@@ -407,17 +418,17 @@ pub enum Discard<'b> {
         /// Their topics, at most a thousand.
         #[b(1)]
         topics: Vec<&'b str>,
-        /// What was published after this stays.
+        /// Messages published after this position are not deleted.
         #[n(2)]
         until: Position,
     },
-    /// All that a tenant has left which is no more.
+    /// All remaining state of a deleted tenant.
     #[n(2)]
     Tenant {
         /// Its name.
         #[b(0)]
         tenant: &'b str,
-        /// What came after this is of another tenant of that name.
+        /// State created after this position belongs to a new tenant with the same name.
         #[n(1)]
         until: Position,
     },

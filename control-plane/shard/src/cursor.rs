@@ -1,37 +1,39 @@
-//! How far a connected session has been handed what waits for it.
+//! Tracks how far queued messages have been delivered to a connected session.
 
 use crate::Position;
 
-/// Joins two ways by which messages come: those that the leader sends as they are stored, and pages that are read. A session that is
-/// slow, or has just come, reads; one that has caught up gets what is sent. Either way each message comes once, in order.
+/// Merges two sources of messages: those that the leader pushes as they are stored, and pages that are read.
+/// A slow or newly connected session reads pages, and a session that has caught up takes pushed messages.
+/// Either way, each message is delivered once and in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
-    /// Everything up to here was handed over.
+    /// All messages up to this position have been delivered.
     handed: Position,
-    /// Up to here there may be messages that were not.
+    /// There may be undelivered messages up to this position.
     needed: Position,
 }
 
 impl Cursor {
-    /// Of a session that has everything up to `after`, and from there on reads.
+    /// Creates a cursor for a session that has all messages up to `after`, and must read the rest.
     #[must_use]
     pub fn reading(after: Position) -> Cursor {
         Cursor { handed: after, needed: Position(after.0 + 1) }
     }
 
-    /// Of a session to which everything after `after` is sent.
+    /// Creates a cursor for a session to which all messages after `after` are pushed.
     #[must_use]
     pub fn following(after: Position) -> Cursor {
         Cursor { handed: after, needed: after }
     }
 
-    /// Where the next page begins, if one is to be read.
+    /// Returns the position after which to read the next page, if a read is needed.
     #[must_use]
     pub fn next_page(&self) -> Option<Position> {
         (self.needed > self.handed).then_some(self.handed)
     }
 
-    /// A message was sent. True: it is to be handed over now. A session without room reads it later.
+    /// Handles a pushed message, and returns whether to deliver it now. A session without room reads it
+    /// later.
     pub fn take(&mut self, position: Position, has_room: bool) -> bool {
         if position <= self.handed {
             return false;
@@ -44,12 +46,12 @@ impl Cursor {
         true
     }
 
-    /// What was stored up to here may not have been sent.
+    /// Records that messages up to `until` may not have been pushed.
     pub fn miss(&mut self, until: Position) {
         self.needed = self.needed.max(until);
     }
 
-    /// A page was handed over that is complete up to here.
+    /// Records the delivery of a page that is complete up to `until`.
     pub fn advance(&mut self, until: Position) {
         self.handed = self.handed.max(until);
     }
@@ -63,13 +65,13 @@ mod tests {
 
     #[derive(Debug, Clone, Copy)]
     enum Step {
-        /// A message is stored, and sent to a session that may have no room.
+        /// A message is stored, and pushed to a session that may have no room.
         Store { has_room: bool },
-        /// The stream ends: what is stored from now on is not sent.
+        /// The stream ends, so later messages are not pushed.
         Close,
-        /// Another one begins: whatever was stored before may be missing.
+        /// A new stream opens. Any earlier message may have been missed.
         Open,
-        /// A page is read at a replica that lags by so many messages.
+        /// A page is read from a replica that is `lag` messages behind.
         Read { lag: u64 },
     }
 

@@ -1,94 +1,95 @@
-//! What comes of commands, beside rows. The leader acts on it; the other replicas don't.
+//! The results of commands other than row writes. Only the leader acts on them.
 
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
 use crate::{Position, Process};
 
-/// Something that somebody must hear of.
+/// An event that the leader must act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// A command was applied, or refused.
+    /// A command was applied or rejected.
     Answer {
-        /// Whose command; `None`: the leader's own, or an administrator's.
+        /// The sender of the command, or `None` for the leader or an administrator.
         to: Option<Process>,
-        /// Its number.
+        /// The sequence number of the command.
         number: u64,
-        /// Where it stands in the log.
+        /// The position of the command in the log.
         position: Position,
-        /// What came of it.
+        /// The result of the command.
         outcome: Outcome,
     },
-    /// A batch begins behind commands that never came: they are to be sent again, from this number on.
+    /// Commands before this batch are missing. The sender must resend from the expected number.
     Gap {
-        /// Whose batch.
+        /// The sender of the batch.
         to: Process,
         /// The number that was expected.
         expected: u64,
     },
-    /// A message waits for kept sessions: those that are connected are to get it.
+    /// A message was queued for persistent sessions, and must be delivered to those that are connected.
     Stored {
-        /// Which message.
+        /// The position of the message.
         position: Position,
-        /// The session that published it; [`Position::START`] if none that is kept did.
+        /// The publisher's session, or [`Position::START`] if it is not persistent.
         publisher: Position,
         /// The numbers of the filters that match it.
         filters: Vec<Position>,
-        /// In the wire form of `revoq-message`.
+        /// The message, in the `revoq-message` wire format.
         message: Bytes,
     },
-    /// Kept sessions want a filter now, or don't any more.
+    /// A filter gained its first persistent subscriber, or lost its last.
     Interest {
         /// The name of the tenant.
         tenant: String,
         /// The topic filter.
         filter: String,
-        /// Whether they do.
+        /// Whether any persistent session subscribes to the filter.
         is_wanted: bool,
     },
-    /// A shared subscription has so many members whose sessions are kept.
+    /// The current counts of a shared subscription's persistent members.
     Members {
         /// The name of the tenant.
         tenant: String,
         /// The whole topic filter.
         filter: String,
-        /// All of them, ...
+        /// The number of persistent members.
         members: u32,
-        /// ... and those that are connected.
+        /// The number of those members that are connected.
         present: u32,
     },
-    /// Another connection has taken the client id.
+    /// Another connection has taken over the client ID.
     TakenOver {
-        /// Where the one before is.
+        /// The process that holds the previous connection.
         from: Process,
-        /// Where that was claimed.
+        /// The position of the previous connection's claim.
         claim: Position,
     },
-    /// The node of a connection that was taken over has said everything about it. Where that was claimed.
+    /// The node of a connection that was taken over has sent its final report. Holds the position of that
+    /// connection's claim.
     Parted(Position),
-    /// The will at this position awaits [`Command::DecideWills`](crate::Command::DecideWills). Repeated before the answer to each claim
-    /// of its client id until then.
+    /// The will at this position awaits [`Command::DecideWills`](crate::Command::DecideWills). Until then,
+    /// this effect precedes the response to each claim of the same client ID.
     WillPending(Position),
     /// These wills are no longer pending.
     WillsDecided(Vec<Position>),
-    /// The will of a client that is gone. Kept sessions have it; a broker node is to publish it to all others.
+    /// A will was published to persistent sessions. A broker node must publish it to all other subscribers.
     Will {
         /// The name of the tenant.
         tenant: String,
-        /// Where it stands in the log.
+        /// The position of the will in the log.
         position: Position,
-        /// In the wire form of `revoq-message`.
+        /// The message, in the `revoq-message` wire format.
         message: Bytes,
     },
 }
 
-/// What came of a command.
+/// The result of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
-    /// It is done, and there is nothing to say about it.
+    /// The command succeeded and has no result.
     #[n(0)]
     Done,
-    /// The client id is that connection's.
+    /// The connection now owns the client ID.
     #[n(1)]
     Claimed {
         /// The number of the session.
@@ -97,43 +98,44 @@ pub enum Outcome {
         /// The number of this claim.
         #[n(1)]
         claim: Position,
-        /// It goes on: its subscriptions and messages are there.
+        /// Whether an existing session was resumed, with its subscriptions and messages.
         #[n(2)]
         is_present: bool,
     },
-    /// The credentials of the client have changed since it was let in: it is to be judged again.
+    /// The client's credentials have changed since it was accepted, so it must be evaluated again.
     #[n(2)]
     JudgeAgain,
-    /// The subscription is there.
+    /// The subscription is stored.
     #[n(3)]
     Subscribed {
-        /// The number of its filter; `None`: no messages wait for it.
+        /// The number of its filter, or `None` if no messages are queued for the subscription.
         #[n(0)]
         filter: Option<Position>,
-        /// The client was not subscribed to it before.
+        /// Whether the client was not already subscribed to the filter.
         #[n(1)]
         is_new: bool,
-        /// Messages that are published from here on come. The answer may leave when every node knows.
+        /// Messages published after this position are delivered. The response may be sent once every node
+        /// knows the filter.
         #[n(2)]
         since: Position,
     },
-    /// The subscription is gone; whether there was one.
+    /// The subscription is removed. Holds whether it existed.
     #[n(4)]
     Unsubscribed(#[n(0)] bool),
-    /// The message is stored as far as it must be; whether somebody kept wants it. Of one that is retained, the answer's position
-    /// orders it among those of its topic.
+    /// The message is stored as required. Holds whether a persistent session subscribes to it. For a retained
+    /// message, the position in the response orders it among the messages of its topic.
     #[n(5)]
     Published(#[n(0)] bool),
-    /// Another connection has the session now.
+    /// Another connection now holds the session.
     #[n(6)]
     TakenOver,
-    /// A limit of the tenant.
+    /// A tenant limit was reached.
     #[n(7)]
     Full,
-    /// Nothing came of it: this release does not know the command, or it makes no sense.
+    /// The command had no effect: it is invalid, or unknown to this release.
     #[n(8)]
     Unknown,
-    /// The leader: there is more to be done. The same command again does it.
+    /// A leader command has more work to do, and must be submitted again.
     #[n(9)]
     More,
 }

@@ -1,4 +1,4 @@
-//! Entries of the log: commands of many broker nodes, packed by the leader.
+//! Log entries, into which the leader packs the commands of many broker nodes.
 
 use minicbor::{Decode, Encode};
 
@@ -10,27 +10,27 @@ pub struct Process {
     /// The number of the node.
     #[n(0)]
     pub node: u64,
-    /// Drawn by the process at its start.
+    /// A random value that the process chooses at startup.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub incarnation: [u8; 16],
 }
 
-/// How much a tenant may have. The leader says it with each entry, so that every replica goes by the same.
+/// Per-tenant limits. The leader includes them in each entry, so that all replicas apply the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Limits {
-    /// Messages that wait by one topic filter. Beyond that the oldest make way.
+    /// The maximum number of queued messages per topic filter. Beyond it, the oldest are dropped.
     #[n(0)]
     pub queue_messages: u64,
-    /// Bytes of all messages that wait.
+    /// The maximum total size of queued messages, in bytes.
     #[n(1)]
     pub queue_bytes: u64,
-    /// Retained messages.
+    /// The maximum number of retained messages.
     #[n(2)]
     pub retained_messages: u64,
-    /// Bytes of retained messages.
+    /// The maximum total size of retained messages, in bytes.
     #[n(3)]
     pub retained_bytes: u64,
-    /// Sessions, with those whose clients are connected.
+    /// The maximum number of sessions, including those of connected clients.
     #[n(4)]
     pub sessions: u64,
 }
@@ -41,31 +41,31 @@ pub struct Entry<'b> {
     /// Milliseconds since the Unix epoch, by the leader's clock.
     #[n(0)]
     pub time: u64,
-    /// What tenants may have.
+    /// The limits that apply to each tenant.
     #[n(1)]
     pub limits: Limits,
-    /// In the order in which they came. All of them have [`PLACES`](crate::PLACES) commands at most.
+    /// The batches in arrival order. Together they hold at most [`PLACES`](crate::PLACES) commands.
     #[b(2)]
     pub batches: Vec<Batch<'b>>,
 }
 
-/// Commands that follow each other: of one broker node, of the leader itself, or of an administrator.
+/// Consecutive commands from one broker node, the leader or an administrator.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Batch<'b> {
-    /// Who sends them; `None`: the leader, or an administrator.
+    /// The sender, or `None` for the leader or an administrator.
     #[n(0)]
     pub from: Option<Process>,
-    /// The number of the first one. Each process counts its commands, from 1 on: none is applied twice, and none is missing
-    /// before one that is applied.
+    /// The sequence number of the first command. Each process numbers its commands from 1, so that they are
+    /// applied without duplicates or gaps.
     #[n(1)]
     pub first: u64,
-    /// The commands, one behind the other. They are decoded one by one, so that the leader packs them as they came.
+    /// The concatenated commands. They are decoded one at a time, so the leader can pack them as received.
     #[cbor(b(2), with = "minicbor::bytes")]
     pub commands: &'b [u8],
 }
 
 impl Entry<'_> {
-    /// As it stands in the log.
+    /// Encodes the entry for the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         revoq_rows::encode(self)

@@ -1,35 +1,35 @@
-//! The keys of the rows. Those of a tenant begin with its name and a zero byte: they are one range. Names, device names, client ids
-//! and topics hold no zero byte; numbers are big-endian.
+//! Row keys. A tenant's keys start with its name and a zero byte, so they form one range. Tenant names,
+//! device names, client IDs and topics contain no zero byte. Numbers are big-endian.
 //!
 //! | after the tenant | key | row |
 //! |---|---|---|
-//! | `S` | device, client id | [`SessionRow`](crate::records::SessionRow) |
-//! | `P` | session | [`ProgressRow`](crate::records::ProgressRow), of kept sessions |
-//! | `W` | claim | [`WillRow`](crate::records::WillRow) of a connection that was taken over, until its node says how it ended |
-//! | `I` | session, packet identifier | –; published with QoS 2, and PUBREL did not come |
+//! | `S` | device, client ID | [`SessionRow`](crate::records::SessionRow) |
+//! | `P` | session | [`ProgressRow`](crate::records::ProgressRow), for persistent sessions |
+//! | `W` | claim | [`WillRow`](crate::records::WillRow) after a takeover, until the old node reports |
+//! | `I` | session, packet identifier | empty; a QoS 2 publish that awaits PUBREL |
 //! | `U` | session, filter | [`SubscriptionRow`](crate::records::SubscriptionRow) |
 //! | `F` | filter | [`FilterRow`](crate::records::FilterRow) |
-//! | `V` | number of a filter, session | –; who subscribes to it |
+//! | `V` | filter number, session | empty; the session subscribes to the filter |
 //! | `C` | group | [`GroupRow`](crate::records::GroupRow) |
-//! | `B` | group, number of the queue | [`FilterRow`](crate::records::FilterRow) of a member |
-//! | `Y` | the same | –; the member is connected |
-//! | `Q` | number of a filter, position | how many messages had come into the queue before |
+//! | `B` | group, queue number | [`FilterRow`](crate::records::FilterRow) of a member |
+//! | `Y` | group, queue number | empty; the member is connected |
+//! | `Q` | filter number, position | the number of messages enqueued before this one |
 //! | `M` | position | [`MessageRow`](crate::records::MessageRow) |
-//! | `G` | number of a filter | –; nobody subscribes to it any more, and its queue is to be emptied |
-//! | `R` | topic, its slashes as zero bytes | [`RetainedRow`](crate::records::RetainedRow) |
+//! | `G` | filter number | empty; the filter has no subscribers left, and its queue must be emptied |
+//! | `R` | topic, with zero bytes for slashes | [`RetainedRow`](crate::records::RetainedRow) |
 //! | `X` | | [`ShapesRow`](crate::records::ShapesRow) |
 //! | `A` | | [`Sums`](crate::query::Sums) |
 //!
 //! | without a tenant | key | row |
 //! |---|---|---|
 //! | `N` | node | [`NodeRow`](crate::records::NodeRow) |
-//! | `H` | process, key of a session | where the connection was claimed that it has |
-//! | `K` | fingerprint, key of a session | –; which used the credential |
-//! | `D` | time, key of an `S`, `W`, `M`, `R`, `C` or `Z` row | –; what is to be looked after then |
+//! | `H` | process, session key | the claim of the connection that the process holds |
+//! | `K` | fingerprint, session key | empty; the session used the credential |
+//! | `D` | time, key of an `S`, `W`, `M`, `R`, `C` or `Z` row | empty; a timer for that row |
 //! | `L` | position | [`SpokenRow`](crate::records::SpokenRow), until a broker node has published it |
 //! | `J` | position | [`PendingWillRow`](crate::records::PendingWillRow) |
-//! | `O` | key of a session | the position of its client's latest pending will |
-//! | `E` | [`Rule`] | –; it is enabled |
+//! | `O` | session key | the position of the client's latest pending will |
+//! | `E` | [`Rule`] | empty; the rule is enabled |
 //! | `Z` | fingerprint | [`PurgedRow`](crate::records::PurgedRow) |
 
 use revoq_rows::ReadError;
@@ -37,7 +37,7 @@ use revoq_rows::ReadError;
 use crate::command::{Client, Fingerprint, Rule};
 use crate::{Position, Process};
 
-/// Bytes of a time.
+/// The length of an encoded timestamp, in bytes.
 const TIME_LEN: usize = 8;
 
 fn of_tenant(tenant: &str, table: u8, rest: &[&[u8]]) -> Vec<u8> {
@@ -65,17 +65,17 @@ pub(crate) fn client(key: &[u8]) -> Result<Client<'_>, ReadError> {
     client.ok_or_else(|| ReadError(format!("key {} names no client", key.escape_ascii())))
 }
 
-/// Everything that a tenant has.
+/// The prefix of all rows of a tenant.
 pub(crate) fn all_of(tenant: &str) -> Vec<u8> {
     [tenant.as_bytes(), &[0]].concat()
 }
 
-/// All of a tenant, by device and client id.
+/// The prefix of a tenant's sessions, which sort by device and client ID.
 pub(crate) fn sessions(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'S', &[])
 }
 
-/// The tenant with which a key begins.
+/// Returns the tenant name at the start of a key.
 pub(crate) fn tenant(key: &[u8]) -> Result<&str, ReadError> {
     let name = key.split(|&byte| byte == 0).next().filter(|name| !name.is_empty());
     let name = name.and_then(|name| std::str::from_utf8(name).ok());
@@ -87,12 +87,12 @@ pub(crate) fn table(key: &[u8]) -> Option<u8> {
     key.iter().position(|byte| *byte == 0).and_then(|end| key.get(end + 1)).copied()
 }
 
-/// Whether a tenant's rows stand apart from those of all others by this name.
+/// Whether this name gives a tenant a key range that overlaps no other.
 pub(crate) fn is_tenant(name: &str) -> bool {
     !name.is_empty() && is_name(name)
 }
 
-/// Whether a key can hold it beside other names.
+/// Whether the name can be a key component without ambiguity.
 pub(crate) fn is_name(name: &str) -> bool {
     !name.contains('\0')
 }
@@ -109,7 +109,7 @@ pub(crate) fn received(tenant: &str, session: Position, packet_id: u16) -> Vec<u
     of_tenant(tenant, b'I', &[&number(session), &packet_id.to_be_bytes()])
 }
 
-/// All of a session.
+/// The prefix of a session's QoS 2 packet identifiers that await PUBREL.
 pub(crate) fn all_received(tenant: &str, session: Position) -> Vec<u8> {
     of_tenant(tenant, b'I', &[&number(session)])
 }
@@ -118,7 +118,7 @@ pub(crate) fn subscription(tenant: &str, session: Position, filter: &str) -> Vec
     of_tenant(tenant, b'U', &[&number(session), filter.as_bytes()])
 }
 
-/// All of a session.
+/// The prefix of a session's subscriptions.
 pub(crate) fn subscriptions(tenant: &str, session: Position) -> Vec<u8> {
     of_tenant(tenant, b'U', &[&number(session)])
 }
@@ -127,7 +127,7 @@ pub(crate) fn filter(tenant: &str, filter: &str) -> Vec<u8> {
     of_tenant(tenant, b'F', &[filter.as_bytes()])
 }
 
-/// Of a tenant.
+/// The prefix of a tenant's filters.
 pub(crate) fn filters(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'F', &[])
 }
@@ -136,7 +136,7 @@ pub(crate) fn subscriber(tenant: &str, filter: Position, session: Position) -> V
     of_tenant(tenant, b'V', &[&number(filter), &number(session)])
 }
 
-/// All of a filter.
+/// The prefix of a filter's subscribers.
 pub(crate) fn subscribers(tenant: &str, filter: Position) -> Vec<u8> {
     of_tenant(tenant, b'V', &[&number(filter)])
 }
@@ -145,7 +145,7 @@ pub(crate) fn group(tenant: &str, group: u64) -> Vec<u8> {
     of_tenant(tenant, b'C', &[&group.to_be_bytes()])
 }
 
-/// Of a tenant.
+/// The prefix of a tenant's shared subscriptions.
 pub(crate) fn groups(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'C', &[])
 }
@@ -154,7 +154,7 @@ pub(crate) fn member(tenant: &str, group: u64, queue: Position) -> Vec<u8> {
     of_tenant(tenant, b'B', &[&group.to_be_bytes(), &number(queue)])
 }
 
-/// The same where the member is connected.
+/// The key that marks a member of a shared subscription as connected.
 pub(crate) fn present(tenant: &str, group: u64, queue: Position) -> Vec<u8> {
     of_tenant(tenant, b'Y', &[&group.to_be_bytes(), &number(queue)])
 }
@@ -163,7 +163,7 @@ pub(crate) fn queued(tenant: &str, filter: Position, message: Position) -> Vec<u
     of_tenant(tenant, b'Q', &[&number(filter), &number(message)])
 }
 
-/// All of a filter, or of a member of a shared subscription.
+/// The prefix of the queue of a filter, or of a member of a shared subscription.
 pub(crate) fn queue(tenant: &str, filter: Position) -> Vec<u8> {
     of_tenant(tenant, b'Q', &[&number(filter)])
 }
@@ -176,12 +176,12 @@ pub(crate) fn abandoned(tenant: &str, filter: Position) -> Vec<u8> {
     of_tenant(tenant, b'G', &[&number(filter)])
 }
 
-/// Of a tenant.
+/// The prefix of a tenant's abandoned queues.
 pub(crate) fn all_abandoned(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'G', &[])
 }
 
-/// With its slashes as zero bytes the topics below one follow it.
+/// Slashes become zero bytes, so that a topic sorts directly before its subtopics.
 pub(crate) fn retained(tenant: &str, topic: &[u8]) -> Vec<u8> {
     let mut key = of_tenant(tenant, b'R', &[topic]);
     let from = tenant.len() + 2;
@@ -189,7 +189,7 @@ pub(crate) fn retained(tenant: &str, topic: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Of a tenant.
+/// The prefix of a tenant's retained messages.
 pub(crate) fn all_retained(tenant: &str) -> Vec<u8> {
     of_tenant(tenant, b'R', &[])
 }
@@ -206,33 +206,33 @@ pub(crate) fn node(node: u64) -> Vec<u8> {
     of_tenant("", b'N', &[&node.to_be_bytes()])
 }
 
-/// Everything that a process holds.
+/// The prefix of the connections that a process holds.
 pub(crate) fn held(process: &Process) -> Vec<u8> {
     of_tenant("", b'H', &[&process.node.to_be_bytes(), &process.incarnation])
 }
 
-/// Everything that anybody holds.
+/// The prefix of the connections of all processes.
 pub(crate) fn all_held() -> Vec<u8> {
     of_tenant("", b'H', &[])
 }
 
-/// The process in such a key.
+/// Returns the process in a key under [`held`].
 pub(crate) fn holder(key: &[u8]) -> Option<Process> {
     let (node, rest) = key.get(2..)?.split_first_chunk()?;
     Some(Process { node: u64::from_be_bytes(*node), incarnation: *rest.first_chunk()? })
 }
 
-/// Everything that used any credential.
+/// The prefix of the whole index of sessions by credential.
 pub(crate) fn all_used() -> Vec<u8> {
     of_tenant("", b'K', &[])
 }
 
-/// Everything that used a credential.
+/// The prefix of the sessions that used a credential.
 pub(crate) fn used(fingerprint: &Fingerprint) -> Vec<u8> {
     of_tenant("", b'K', &[&fingerprint.0])
 }
 
-/// Everything that is due before a time.
+/// The key range of the timers that are due before `time`.
 pub(crate) fn due_before(time: u64) -> (Vec<u8>, Vec<u8>) {
     (of_tenant("", b'D', &[]), of_tenant("", b'D', &[&time.to_be_bytes()]))
 }
@@ -241,13 +241,13 @@ pub(crate) fn due(time: u64, what: &[u8]) -> Vec<u8> {
     of_tenant("", b'D', &[&time.to_be_bytes(), what])
 }
 
-/// When, in such a key.
+/// Returns the time in a timer key.
 pub(crate) fn due_at(key: &[u8]) -> u64 {
     let time = key.get(2..).and_then(|rest| rest.first_chunk());
     time.map_or(0, |time| u64::from_be_bytes(*time))
 }
 
-/// What is due, in such a key.
+/// Returns the key of the row that a timer key refers to.
 pub(crate) fn what_is_due(key: &[u8]) -> &[u8] {
     key.get(2 + TIME_LEN..).unwrap_or_default()
 }
@@ -256,7 +256,7 @@ pub(crate) fn spoken(will: Position) -> Vec<u8> {
     of_tenant("", b'L', &[&number(will)])
 }
 
-/// All of them.
+/// The prefix of the wills that a broker node has yet to publish.
 pub(crate) fn all_spoken() -> Vec<u8> {
     of_tenant("", b'L', &[])
 }

@@ -1,19 +1,20 @@
-//! Messages that outlive every broker node: kept sessions and their queues, retained messages, wills, and who holds a client id.
+//! The message log: persistent sessions and their queues, retained messages, wills and client ID ownership.
+//! This state outlives any broker node.
 //!
-//! This crate is the domain and does no I/O. Broker nodes send [`Command`]s; the leader packs them into [`Entry`]s of one ordered
-//! log, and each replica feeds those to [`apply()`], which answers with the rows to write and the [`Effect`]s. What nobody has to
-//! wait for the log to know is read by [`query`].
+//! This crate holds the domain logic and does no I/O. Broker nodes send [`Command`]s, and the leader packs
+//! each batch into an [`Entry`] of one ordered log. Every replica passes the entries to [`apply()`], which
+//! returns the rows to write and the [`Effect`]s. Reads that need not go through the log use [`query`].
 //!
 //! ```text
 //!  broker node ── Command ──▶ leader: Entry ──▶ log ──▶ apply(reader) ──▶ Applied { writes, effects }
 //!       ▲                                                                      │         │
 //!       │                                                              rows ◀──┘         │
-//!       └──── answers, messages, interest, who is cut ◀── leader ◀───────────────────────┘
+//!       └──── responses, messages, interest, cuts ◀───── leader ◀────────────────────────┘
 //! ```
 //!
-//! **A message is stored once**, and named once for each distinct topic filter that matches it, however many sessions there are. A
-//! session is a cursor: it reads the queues of its filters, merged by [`Position`], from its floor on. So a session whose client
-//! is away costs nothing for each message.
+//! **A message is stored once**, and referenced once for each distinct topic filter that matches it,
+//! regardless of the number of sessions. A session is a cursor: starting at its floor, it reads the queues of
+//! its filters, merged by [`Position`]. An offline session therefore has no per-message cost.
 
 mod apply;
 mod command;

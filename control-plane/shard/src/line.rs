@@ -5,41 +5,43 @@ use std::collections::VecDeque;
 use crate::wire::{self, FRAME_BYTES, Up};
 use crate::{Command, Position};
 
-/// Commands that may be unanswered, ...
+/// The maximum number of unanswered commands.
 const COMMANDS_MAX: usize = 4096;
-/// ... and their bytes. One is always taken.
+/// The maximum total size of unanswered commands, in bytes. A single command is always accepted.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Bytes of a command: the largest MQTT packet that broker nodes take by default, and what is said of it.
+/// The maximum size of a command, in bytes: the broker's default MQTT packet size limit, plus metadata.
 pub const COMMAND_BYTES_MAX: usize = 1056 * 1024;
-/// An item that is no command. It takes the place of one that is too large, and is answered as unknown.
+/// An item that is not a valid command. It replaces an oversized command, and its outcome is `Unknown`.
 pub const NOTHING: &[u8] = &[0xf6];
 
-/// Commands of one process, each sent until it is answered, in order, to whoever leads.
+/// The outgoing commands of one process. They are sent to the current leader in order, and resent until they
+/// are answered.
 #[derive(Debug, Default)]
 pub struct Line {
-    /// Those that are not answered, with their numbers. An answer may come before that to an earlier one.
+    /// Unanswered commands with their sequence numbers. Responses can arrive out of order.
     unanswered: VecDeque<(u64, Vec<u8>)>,
     bytes: usize,
     last: u64,
-    /// On this stream everything up to here was sent.
+    /// The highest sequence number sent on the current stream.
     sent: u64,
-    /// Everything else that is to be said.
+    /// Encoded items other than commands that have yet to be sent.
     items: Vec<u8>,
     is_open: bool,
 }
 
-/// What [`Line::answered`] makes of a number.
+/// The result of [`Line::answered`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
-    /// It is the first answer to that command.
+    /// This is the first response to the command.
     First,
-    /// It was answered before.
+    /// The command was already answered.
     Again,
 }
 
 impl Line {
-    /// Takes a command, and gives it its number. `None`: too much is unanswered; it can be tried again after an answer.
+    /// Enqueues a command and returns its sequence number. Returns `None` if too many commands are
+    /// unanswered; retry after a response.
     pub fn command(&mut self, command: &Command<'_>) -> Option<u64> {
         if !self.has_room() {
             return None;
@@ -49,9 +51,11 @@ impl Line {
         Some(self.push(bytes))
     }
 
-    /// Takes a command that was encoded before, whether there is [room](Line::has_room) or not, and gives it its number.
+    /// Enqueues an encoded command, even if there is no [room](Line::has_room), and returns its sequence
+    /// number.
     pub fn push(&mut self, command: Vec<u8>) -> u64 {
-        // A replica could not even read a frame with it: it would be said again for ever, and nothing behind it would be heard.
+        // A replica could not read a frame this large. The command would be resent forever, and would block
+        // all later ones.
         let command = if command.len() > COMMAND_BYTES_MAX { NOTHING.to_vec() } else { command };
         self.bytes += command.len();
         self.last += 1;
@@ -65,49 +69,49 @@ impl Line {
         self.unanswered.is_empty()
     }
 
-    /// Whether a command would be taken.
+    /// Whether another command would be accepted.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.unanswered.is_empty() || (self.unanswered.len() < COMMANDS_MAX && self.bytes < BYTES_MAX)
     }
 
-    /// An answer to a command came.
+    /// Records the response to a command.
     pub fn answered(&mut self, number: u64) -> Heard {
         let Ok(at) = self.unanswered.binary_search_by_key(&number, |(number, _)| *number) else {
             return Heard::Again;
         };
-        // Almost always the first one.
+        // This is almost always the oldest command.
         if let Some((_, bytes)) = self.unanswered.remove(at) {
             self.bytes -= bytes.len();
         }
         Heard::First
     }
 
-    /// A stream was opened, on which these filters are wanted. Everything that is unanswered is sent again.
+    /// Starts a new stream and requests the `wanted` filters on it. All unanswered commands are resent.
     pub fn open(&mut self, wanted: Vec<Position>) {
         (self.sent, self.is_open) = (0, true);
         self.items.clear();
         self.say(&Up::Want(wanted));
     }
 
-    /// It has ended.
+    /// Records that the stream has ended.
     pub fn close(&mut self) {
         self.is_open = false;
     }
 
-    /// Commands from this number on have not come.
+    /// Resends the unanswered commands, starting at sequence number `from`.
     pub fn resend(&mut self, from: u64) {
         self.sent = self.sent.min(from.saturating_sub(1));
     }
 
-    /// Says something that is no command. Nothing of it is said again on the next stream.
+    /// Sends an item other than a command. It is not resent on the next stream.
     pub fn say(&mut self, item: &Up<'_>) {
         if self.is_open {
             wire::put(item, &mut self.items);
         }
     }
 
-    /// What is to be sent next on the open stream.
+    /// Returns the next frame to send on the open stream.
     pub fn take_frame(&mut self) -> Option<Vec<u8>> {
         if !self.is_open {
             return None;
@@ -116,7 +120,7 @@ impl Line {
         let begin = self.unanswered.partition_point(|(number, _)| *number <= self.sent);
         let (mut commands, mut first, mut count) = (Vec::new(), 0, 0);
         for (number, bytes) in self.unanswered.range(begin..) {
-            // Numbers follow each other in a frame: a command between them may have been answered already.
+            // Sequence numbers in a frame must be consecutive, but an answered command can leave a gap.
             let follows = count == 0 || *number == first + count;
             if count > 0 && (!follows || commands.len() + bytes.len() > FRAME_BYTES) {
                 break;

@@ -1,29 +1,30 @@
-//! Where a command stands in the log.
+//! The position of a command in the log.
 
 use std::fmt;
 
 use minicbor::{Decode, Encode};
 
-/// Commands that find room in one entry.
+/// The number of positions in one entry.
 pub const PLACES: u64 = 4096;
 
-/// The place of a command in the log of messages. It orders messages, and names sessions, claims and filters: no two are the same.
+/// The unique position of a command in the message log. Positions order messages, and identify sessions,
+/// claims and filters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Position(#[n(0)] pub u64);
 
 impl Position {
-    /// Before every command.
+    /// The position before every command.
     pub const START: Position = Position(0);
 
-    /// The place of a command in the entry at `index`.
+    /// Returns the position at offset `place` in the entry at `index`.
     #[must_use]
     pub fn new(index: u64, place: u64) -> Position {
         debug_assert!(place < PLACES, "an entry has no such place");
         Position(index * PLACES + place)
     }
 
-    /// The last place of an entry.
+    /// Returns the last position of the entry at `index`.
     #[must_use]
     pub fn end_of(index: u64) -> Position {
         Position::new(index, PLACES - 1)

@@ -1,58 +1,58 @@
-//! The rows of the state.
+//! The rows of the replicated state.
 
 use minicbor::{Decode, Encode};
 
 use crate::command::{Exchange, Fingerprint};
 use crate::{Position, Process};
 
-/// A client id and its session.
+/// A client ID and its session.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SessionRow {
-    /// Where the session began.
+    /// The position at which the session was created.
     #[n(0)]
     pub(crate) number: Position,
-    /// Where it was claimed last.
+    /// The position of the latest claim.
     #[n(1)]
     pub(crate) claim: Position,
-    /// Who has the client's connection; `None` while it is away.
+    /// The process that holds the connection, or `None` while the client is offline.
     #[n(2)]
     pub(crate) holder: Option<Process>,
     /// As in [`Claim`](crate::Claim).
     #[n(3)]
     pub(crate) expiry_s: u32,
-    /// While the client is away: when the session ends, ms. `None`: never.
+    /// When the offline session expires, in ms. `None` means never.
     #[n(4)]
     pub(crate) ends: Option<u64>,
-    /// Under which time it stands among what is due.
+    /// The time under which the session is listed in the timer index.
     #[n(5)]
     pub(crate) due: Option<u64>,
-    /// Of its client's credentials.
+    /// The credentials with which the client authenticated.
     #[n(6)]
     pub(crate) fingerprints: Vec<Fingerprint>,
-    /// What is to be published if the client does not come back in time.
+    /// The will to publish unless the client reconnects in time.
     #[n(7)]
     pub(crate) will: Option<WillRow>,
     /// As in [`Detach`](crate::Detach).
     #[n(8)]
     pub(crate) streams_opened: u32,
-    /// The number of the command that claimed it last, so that its process may ask again what came of it.
+    /// The sequence number of the latest claim command, so that a resent claim gets its result again.
     #[n(9)]
     pub(crate) command: u64,
-    /// While the client is away: since when, ms.
+    /// When the client went offline, in ms.
     #[n(10)]
     pub(crate) away: Option<u64>,
 }
 
-/// A will that waits.
+/// A will that has not fired yet.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct WillRow {
-    /// In the wire form.
+    /// The message, in wire format.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub(crate) message: Vec<u8>,
-    /// Seconds from the end of the connection on.
+    /// The will delay, in seconds after the connection ends.
     #[n(1)]
     pub(crate) delay_s: u32,
-    /// When it is published, ms: while the client is away, or once another connection has taken its place.
+    /// When the will fires, in ms. Set while the client is offline, or after a takeover.
     #[n(2)]
     pub(crate) due: Option<u64>,
     /// Set after a takeover under [`Rule::AuthorizeWills`](crate::Rule::AuthorizeWills): the session row then describes the new connection.
@@ -82,153 +82,157 @@ pub(crate) struct PendingWillRow {
     /// As in [`WillRow`].
     #[n(1)]
     pub(crate) author: Option<Author>,
-    /// In the wire form.
+    /// The message, in wire format.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub(crate) message: Vec<u8>,
 }
 
-/// A will that is published, and that clients without a kept session have not got yet.
+/// A published will that has not yet reached the clients without a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SpokenRow<'b> {
     /// The name of the tenant.
     #[b(0)]
     pub(crate) tenant: &'b str,
-    /// In the wire form.
+    /// The message, in wire format.
     #[cbor(b(1), with = "minicbor::bytes")]
     pub(crate) message: &'b [u8],
-    /// Since when, ms.
+    /// When the will was published, in ms.
     #[n(2)]
     pub(crate) since: u64,
 }
 
-/// How far a kept session has come.
+/// The delivery progress of a persistent session.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ProgressRow {
-    /// As in [`SessionRow`]: who names another claim is not heard.
+    /// As in [`SessionRow`]. Commands that carry another claim are rejected.
     #[n(0)]
     pub(crate) claim: Position,
-    /// Everything up to here is done with.
+    /// All messages up to this position are finished.
     #[n(1)]
     pub(crate) floor: Position,
-    /// So are these, which stand above it and still wait for others; in order.
+    /// Finished messages above the floor that are still queued for other sessions, in order.
     #[n(2)]
     pub(crate) finished: Vec<Position>,
-    /// Messages on their way to the client, in order.
+    /// Messages in flight to the client, in order.
     #[n(3)]
     pub(crate) exchanges: Vec<Exchange>,
-    /// The shared subscriptions of which it is a member, by [`Subscribe::group`](crate::Subscribe::group), and its queue in each.
+    /// The session's shared subscriptions, by [`Subscribe::group`](crate::Subscribe::group), with its queue
+    /// in each.
     #[n(4)]
     pub(crate) groups: Vec<(u64, Position)>,
-    /// The claim whose connection was taken over, until the next one has said something: its node may still say how far the client has
-    /// come.
+    /// The claim of the connection that was taken over. Its node may still report progress until the new
+    /// connection first does.
     #[n(5)]
     pub(crate) before: Option<Position>,
 }
 
-/// A subscription of a kept session.
+/// A subscription of a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SubscriptionRow {
-    /// In the wire form.
+    /// The subscription options and identifier, in wire format.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub(crate) terms: Vec<u8>,
-    /// The number of the filter; `None`: no messages wait for it.
+    /// The number of the filter, or `None` if no messages are queued for the subscription.
     #[n(1)]
     pub(crate) filter: Option<Position>,
-    /// Messages after this one are the session's.
+    /// The subscription receives the messages after this position.
     #[n(2)]
     pub(crate) since: Position,
     /// As in [`Subscribe`](crate::Subscribe): the filter is a shared subscription, and the queue is this member's own.
     #[n(3)]
     pub(crate) group: Option<u64>,
-    /// Retained messages behind this topic are still to be read for it.
+    /// Retained messages after this topic have yet to be read for the subscription.
     #[n(4)]
     pub(crate) reads_after: Option<String>,
-    /// The queue of those that were read, once there were any.
+    /// The queue of the retained messages that were read, if there were any.
     #[n(5)]
     pub(crate) fetched: Option<Position>,
 }
 
-/// A shared subscription with members whose sessions are kept.
+/// A shared subscription with persistent members.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct GroupRow {
     /// The whole filter.
     #[n(0)]
     pub(crate) filter: String,
-    /// Its members, ...
+    /// The number of persistent members.
     #[n(1)]
     pub(crate) members: u32,
-    /// ... and how many of them are connected.
+    /// The number of those members that are connected.
     #[n(2)]
     pub(crate) present: u32,
-    /// The queue into which the last message went.
+    /// The queue that received the last message.
     #[n(3)]
     pub(crate) last: Position,
-    /// While messages are to go from members that are away to others: behind which queue that goes on.
+    /// While the messages of offline members are being redistributed, the queue after which to continue.
     #[n(4)]
     pub(crate) passing_on: Option<Position>,
 }
 
-/// A filter to which kept sessions subscribe, and its queue; or a member of a shared subscription, and its own queue.
+/// A queue: either of a filter with persistent subscribers, or of one member of a shared subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FilterRow {
-    /// Its number. One that is subscribed to again after everybody had left has another.
+    /// The number of the queue. A filter gets a new number if it is subscribed to again after its last
+    /// subscriber left.
     #[n(0)]
     pub(crate) number: Position,
-    /// Sessions that subscribe to it. None: the member has left, and others are to get what it had.
+    /// The number of subscribed sessions. Zero means that the member has left, and its messages must be
+    /// redistributed.
     #[n(1)]
     pub(crate) subscribers: u64,
-    /// The session, while it is the only one.
+    /// The subscribed session, if there is only one.
     #[n(2)]
     pub(crate) only: Option<Position>,
-    /// Messages that ever came into the queue.
+    /// The total number of messages ever enqueued.
     #[n(3)]
     pub(crate) count: u64,
-    /// Where the queue begins, at the earliest, ...
+    /// A lower bound on the position of the oldest queued message.
     #[n(4)]
     pub(crate) first: Position,
-    /// ... and how many had come before.
+    /// The number of messages enqueued before `first`.
     #[n(5)]
     pub(crate) before: u64,
 }
 
-/// A message that waits.
+/// A queued message.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct MessageRow<'b> {
-    /// The kept session that published it, or [`Position::START`].
+    /// The persistent session that published it, or [`Position::START`].
     #[n(0)]
     pub(crate) publisher: Position,
-    /// In whose queues it stands.
+    /// The queues that reference it.
     #[n(1)]
     pub(crate) filters: Vec<Queued>,
-    /// In the wire form.
+    /// The message, in wire format.
     #[cbor(b(2), with = "minicbor::bytes")]
     pub(crate) message: &'b [u8],
-    /// When it expires, ms. `None`: never.
+    /// When it expires, in ms. `None` means never.
     #[n(3)]
     pub(crate) expires: Option<u64>,
-    /// It was retained, and is for a new subscription to the filter with this number.
+    /// For a copy of a retained message, the number of the filter whose new subscription it is for.
     #[n(4)]
     pub(crate) retained_for: Option<Position>,
 }
 
-/// That a message stands in the queue of a filter.
+/// A message's membership in the queue of a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Queued {
     /// The number of the filter.
     #[n(0)]
     pub(crate) filter: Position,
-    /// The only session that subscribed to it when the message came: nobody else needs the message.
+    /// The filter's sole subscriber when the message arrived, if any. No other session needs this queue
+    /// entry.
     #[n(1)]
     pub(crate) only: Option<Position>,
 }
 
-/// The last message with RETAIN of a topic.
+/// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct RetainedRow<'b> {
-    /// Where it stands in the log.
+    /// The position of the message in the log.
     #[n(0)]
     pub(crate) position: Position,
-    /// In the wire form.
+    /// The message, in wire format.
     #[cbor(b(1), with = "minicbor::bytes")]
     pub(crate) message: &'b [u8],
     /// As in [`MessageRow`].
@@ -236,59 +240,59 @@ pub(crate) struct RetainedRow<'b> {
     pub(crate) expires: Option<u64>,
 }
 
-/// A credential that has ended.
+/// A credential that is no longer valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct PurgedRow {
-    /// At which revision: who was let in before is judged again.
+    /// The revision that invalidated it. Clients accepted at an earlier revision must be evaluated again.
     #[n(0)]
     pub(crate) revision: u64,
-    /// When this may be forgotten, ms.
+    /// When this row may be deleted, in ms.
     #[n(1)]
     pub(crate) until: u64,
 }
 
-/// Which filters a tenant's kept sessions use, by their [shape](crate::topics): how many of each.
+/// The number of filters of each [shape](crate::topics) that a tenant's persistent sessions use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ShapesRow {
     #[n(0)]
     pub(crate) shapes: Vec<(String, u64)>,
 }
 
-/// What a tenant has.
+/// The usage counters of a tenant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Sums {
-    /// Sessions, with those whose clients are connected.
+    /// The number of sessions, including those of connected clients.
     #[n(0)]
     pub sessions: u64,
-    /// Messages that wait.
+    /// The number of queued messages.
     #[n(1)]
     pub queued: u64,
-    /// Their bytes.
+    /// The total size of queued messages, in bytes.
     #[n(2)]
     pub queued_bytes: u64,
-    /// Retained messages.
+    /// The number of retained messages.
     #[n(3)]
     pub retained: u64,
-    /// Their bytes.
+    /// The total size of retained messages, in bytes.
     #[n(4)]
     pub retained_bytes: u64,
-    /// Messages that ever made way, or found no room.
+    /// The total number of messages evicted or rejected because of a limit.
     #[n(5)]
     pub dropped: u64,
-    /// Messages that ever expired while they waited.
+    /// The total number of messages that expired while queued.
     #[n(6)]
     pub expired: u64,
 }
 
-/// The process of a broker node that is served.
+/// The current process of a broker node, whose commands are accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NodeRow {
     #[n(0)]
     pub(crate) process: Process,
-    /// The number of its last command that was applied.
+    /// The sequence number of its last applied command.
     #[n(1)]
     pub(crate) last: u64,
-    /// The same of the process that was served before.
+    /// The previous process, and the sequence number of its last applied command.
     #[n(2)]
     pub(crate) before: Option<(Process, u64)>,
 }

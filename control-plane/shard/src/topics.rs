@@ -1,8 +1,8 @@
-//! Which filters match a topic, without a tree of them.
+//! Finds the filters that match a topic, without a filter tree.
 //!
-//! Filters with the same *shape* differ in names alone: `devices/7/+` and `devices/8/+` have the shape `nn+`. A topic is matched by
-//! one filter of each shape at most, and that is known: the topic with the wildcards in their places. A fleet has few shapes, so a
-//! few look-ups find every filter.
+//! Filters with the same *shape* differ only in their literal levels: `devices/7/+` and `devices/8/+` both
+//! have the shape `nn+`. At most one filter of each shape matches a topic, namely the topic with the shape's
+//! wildcards substituted. A fleet uses few shapes, so a few lookups find every matching filter.
 
 use revoq_mqtt::Topic;
 
@@ -16,7 +16,7 @@ pub(crate) fn shape(filter: &str) -> String {
     filter.split('/').map(letter).collect()
 }
 
-/// A topic, ready to be looked up.
+/// A topic, split into levels for lookup.
 pub(crate) struct Levels<'a> {
     levels: Vec<&'a str>,
     is_reserved: bool,
@@ -37,14 +37,14 @@ impl<'a> Levels<'a> {
         fits && (!self.is_reserved || shape.starts_with('n'))
     }
 
-    /// Appends the one filter of this shape that matches the topic, which fits it.
+    /// Appends the only filter of this shape that matches the topic. The topic must fit the shape.
     pub(crate) fn put_filter(&self, shape: &str, out: &mut Vec<u8>) {
         for (place, letter) in shape.bytes().enumerate() {
             if place > 0 {
                 out.push(b'/');
             }
             match letter {
-                // `#` stands for no level too.
+                // `#` also matches zero levels.
                 b'+' | b'#' => out.push(letter),
                 _ => out.extend_from_slice(self.levels[place].as_bytes()),
             }
@@ -73,7 +73,7 @@ mod tests {
     }
 
     proptest! {
-        /// By the rules of the standard, level by level.
+        /// Compares with the standard's level-by-level matching rules.
         #[test]
         fn a_filter_is_found_exactly_if_it_matches(
             topic in levels(&["a", "b", "", "$x"]).prop_filter("no topic", |topic| !topic.is_empty()),

@@ -1,4 +1,4 @@
-//! An entry under way: what it has changed so far lies over the rows.
+//! The changes of the entry being applied, as an overlay on the stored rows.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,15 @@ use crate::{Effect, PLACES, Position, Rule};
 pub(crate) struct Transaction<'a> {
     reader: &'a dyn Reader,
     pending: Pending,
-    /// Rows are encoded here, so that each needs memory only once.
+    /// A reusable encoding buffer, so that each row needs only one allocation.
     buffer: Vec<u8>,
     index: u64,
-    /// The next place that is free.
+    /// The next free offset in the entry.
     place: u64,
     pub(crate) time: u64,
     pub(crate) limits: Limits,
     pub(crate) effects: Vec<Effect>,
-    /// Rows that almost every command reads, by tenant. They are written with the rest.
+    /// A per-tenant cache of the rows that almost every command reads. They are written with the other rows.
     tenants: BTreeMap<String, Tenant>,
 }
 
@@ -53,12 +53,12 @@ impl<'a> Transaction<'a> {
         PLACES - self.place
     }
 
-    /// The last position that was given away.
+    /// Returns the last allocated position.
     pub(crate) fn last(&self) -> Position {
         Position::new(self.index, self.place.saturating_sub(1))
     }
 
-    /// A position of its own for a command, or for a message that comes of one.
+    /// Allocates a position for a command, or for a message that a command produces.
     pub(crate) fn advance(&mut self) -> Position {
         let position = Position::new(self.index, self.place);
         self.place += 1;
@@ -77,7 +77,7 @@ impl<'a> Transaction<'a> {
         self.exists(&keys::enabled(rule))
     }
 
-    /// The rows below a prefix, at most `limit`.
+    /// Returns up to `limit` rows with this prefix.
     pub(crate) fn below(&self, prefix: Vec<u8>, limit: usize) -> Result<Rows, ReadError> {
         let (from, to) = revoq_rows::prefix(prefix);
         self.scan(&from, &to, limit)
@@ -89,7 +89,7 @@ impl<'a> Transaction<'a> {
         self.pending.put(key, self.buffer.clone());
     }
 
-    /// An entry of an index: all of it is in the key.
+    /// Writes an index entry, which has a key and no value.
     pub(crate) fn mark(&mut self, key: Vec<u8>) {
         self.pending.put(key, Vec::new());
     }
@@ -98,7 +98,7 @@ impl<'a> Transaction<'a> {
         self.pending.delete(key);
     }
 
-    /// Of a row that is put once and never again.
+    /// Deletes a row that is only ever written once.
     pub(crate) fn delete_once(&mut self, key: Vec<u8>) {
         self.pending.delete_once(key);
     }
@@ -112,7 +112,7 @@ impl<'a> Transaction<'a> {
         Ok(self.tenants.get_mut(name).expect("it was put there"))
     }
 
-    /// What a tenant has, to be changed with every row that counts.
+    /// Returns a tenant's usage counters. The caller must update them with every row that they count.
     pub(crate) fn sums(&mut self, tenant: &str) -> Result<&mut Sums, ReadError> {
         Ok(&mut self.tenant(tenant)?.sums)
     }
@@ -122,7 +122,7 @@ impl<'a> Transaction<'a> {
         Ok(&self.tenant(tenant)?.shapes.shapes)
     }
 
-    /// One more filter of a shape, or one fewer.
+    /// Increments or decrements the number of filters with this shape.
     pub(crate) fn count_shape(
         &mut self,
         tenant: &str,

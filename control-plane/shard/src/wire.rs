@@ -1,39 +1,39 @@
-//! What a broker node and the leader say to each other: items in CBOR, one behind the other, in one order each way.
+//! The protocol between a broker node and the leader: an ordered sequence of CBOR items in each direction.
 
 use minicbor::{Decode, Decoder, Encode};
 
 use crate::{Outcome, Position};
 
-/// Bytes of a frame, about.
+/// The approximate size of a frame, in bytes.
 pub(crate) const FRAME_BYTES: usize = 64 * 1024;
 
 /// From a broker node to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Up<'b> {
-    /// Commands, numbered from `first` on; the same bytes as in a [`Batch`](crate::Batch).
+    /// Commands numbered from `first`, encoded as in a [`Batch`](crate::Batch).
     #[n(0)]
     Commands {
-        /// The number of the first one.
+        /// The sequence number of the first command.
         #[n(0)]
         first: u64,
-        /// How many they are.
+        /// The number of commands.
         #[n(1)]
         count: u64,
         /// The commands.
         #[cbor(b(2), with = "minicbor::bytes")]
         commands: &'b [u8],
     },
-    /// Messages that come into the queues of these filters are for sessions that are connected here.
+    /// Requests the new messages of these filters' queues, for sessions connected to this node.
     #[n(1)]
     Want(#[n(0)] Vec<Position>),
-    /// Nobody here waits by these filters any more, and nobody's subscription to one of them is unanswered: that makes the leader send
-    /// what comes by it.
+    /// Stops delivery for these filters. No session on this node uses them any more, and none has an
+    /// unanswered subscription to them, which would also make the leader deliver their messages.
     #[n(2)]
     Leave(#[n(0)] Vec<Position>),
-    /// What kept sessions subscribe to is known here up to this index.
+    /// Acknowledges that this node knows the subscriptions of persistent sessions up to this index.
     #[n(3)]
     Known(#[n(0)] u64),
-    /// Asks for a lease: for how long may that be relied on?
+    /// Requests a lease, which bounds how long the node may rely on the subscriptions that it knows.
     #[n(4)]
     Renew(#[n(0)] u64),
 }
@@ -41,45 +41,46 @@ pub enum Up<'b> {
 /// From the leader to a broker node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Down<'b> {
-    /// What came of a command.
+    /// The response to a command.
     #[n(0)]
     Answer {
         /// The number of the command.
         #[n(0)]
         number: u64,
-        /// Where it stands in the log; of a claim, from where on the session is to be read.
+        /// The position of the command in the log. For a claim, the position as of which to read the session.
         #[n(1)]
         position: Position,
-        /// What came of it.
+        /// The result of the command.
         #[n(2)]
         outcome: Outcome,
     },
-    /// Commands from this number on have not come: they are to be sent again.
+    /// Commands from this number on are missing, and must be resent.
     #[n(1)]
     Gap(#[n(0)] u64),
-    /// A message for kept sessions.
+    /// A message for persistent sessions.
     #[n(2)]
     Message {
-        /// Where it stands.
+        /// The position of the message in the log.
         #[n(0)]
         position: Position,
-        /// The kept session that published it, or [`Position::START`].
+        /// The persistent session that published it, or [`Position::START`].
         #[n(1)]
         publisher: Position,
         /// The filters that match it.
         #[n(2)]
         filters: Vec<Position>,
-        /// In the wire form of `revoq-message`.
+        /// The message, in the `revoq-message` wire format.
         #[cbor(b(3), with = "minicbor::bytes")]
         message: &'b [u8],
     },
-    /// Answers [`Up::Want`]: messages up to here are to be read. What comes later is sent.
+    /// The response to [`Up::Want`]. The node must read the messages up to this position; later ones are
+    /// pushed.
     #[n(3)]
     From(#[n(0)] Position),
-    /// Kept sessions want a filter, or don't any more.
+    /// Whether persistent sessions subscribe to a filter.
     #[n(4)]
     Interest {
-        /// The entry that changed it.
+        /// The index of the entry that made the change.
         #[n(0)]
         index: u64,
         /// The name of the tenant.
@@ -88,31 +89,31 @@ pub enum Down<'b> {
         /// The topic filter.
         #[b(2)]
         filter: &'b str,
-        /// Whether they do.
+        /// Whether any persistent session subscribes to the filter.
         #[n(3)]
         is_wanted: bool,
     },
-    /// Everything that kept sessions want has been said, up to this index: the node answers with [`Up::Known`]. Before the first one on a
-    /// stream they may want everything.
+    /// The interest of persistent sessions has been sent in full up to this index. The node responds with
+    /// [`Up::Known`]. Before the first such item on a stream, it must assume interest in every topic.
     #[n(5)]
     Announced(#[n(0)] u64),
-    /// Another connection has the client id of the one that was claimed here.
+    /// Another connection has taken over the client ID that was claimed at this position.
     #[n(6)]
     TakenOver(#[n(0)] Position),
-    /// The will of a client that is gone, for clients without a kept session.
+    /// A will to publish to clients without a persistent session.
     #[n(7)]
     Will {
         /// The name of the tenant.
         #[b(0)]
         tenant: &'b str,
-        /// Where it stands.
+        /// The position of the will in the log.
         #[n(1)]
         position: Position,
-        /// In the wire form of `revoq-message`.
+        /// The message, in the `revoq-message` wire format.
         #[cbor(b(2), with = "minicbor::bytes")]
         message: &'b [u8],
     },
-    /// Answers [`Up::Renew`]: so many milliseconds from when that was sent.
+    /// The response to [`Up::Renew`]. The lease runs from when the request was sent.
     #[n(8)]
     Grant {
         /// The number of the request.
@@ -121,14 +122,15 @@ pub enum Down<'b> {
         /// The length of the lease.
         #[n(1)]
         lease_ms: u64,
-        /// The time of the log, ms.
+        /// The log time, in ms.
         #[n(2)]
         time: u64,
     },
-    /// Messages were left out, because this node was too slow for them: those up to here are to be read.
+    /// Messages were skipped because this node was too slow. It must read those up to this position.
     #[n(9)]
     Missed(#[n(0)] Position),
-    /// A shared subscription has so many members whose sessions are kept. It is said among what kept sessions want.
+    /// The counts of a shared subscription's persistent members. Sent as part of the interest of persistent
+    /// sessions.
     #[n(10)]
     Members {
         /// The name of the tenant.
@@ -137,17 +139,17 @@ pub enum Down<'b> {
         /// The whole topic filter.
         #[b(1)]
         filter: &'b str,
-        /// All of them; none: it is no more.
+        /// The number of persistent members. Zero means that the subscription no longer exists.
         #[n(2)]
         members: u32,
-        /// Those that are connected.
+        /// The number of those members that are connected.
         #[n(3)]
         present: u32,
     },
-    /// Connections of this node that have their client ids, by where those were claimed.
+    /// The claim positions of this node's connections that still own their client IDs.
     #[n(11)]
     Held(#[n(0)] Vec<Position>),
-    /// These were all that had been claimed up to this position. Others have lost theirs.
+    /// Ends the list of held claims. Any unlisted claim up to this position has lost its client ID.
     #[n(12)]
     HeldAll(#[n(0)] Position),
 }
@@ -157,23 +159,23 @@ pub(crate) fn put<T: Encode<()>>(item: &T, frame: &mut Vec<u8>) {
     minicbor::encode(item, frame).expect("writing to memory does not fail");
 }
 
-/// The items of a frame. Those of a later release are passed over.
+/// A decoder for the items of a frame. It skips items from a later release.
 pub struct Items<'b> {
     decoder: Decoder<'b>,
     len: usize,
 }
 
 impl<'b> Items<'b> {
-    /// Of these bytes.
+    /// Creates a decoder for `frame`.
     #[must_use]
     pub fn new(frame: &'b [u8]) -> Items<'b> {
         Items { decoder: Decoder::new(frame), len: frame.len() }
     }
 
-    /// The next one.
+    /// Returns the next item, or `None` at the end of the frame.
     ///
     /// # Errors
-    /// The rest of the frame is no CBOR.
+    /// Fails if the rest of the frame is not valid CBOR.
     pub fn take<T: Decode<'b, ()>>(&mut self) -> Result<Option<T>, minicbor::decode::Error> {
         while self.decoder.position() < self.len {
             let begin = self.decoder.position();

@@ -1,4 +1,4 @@
-//! Who holds a client id.
+//! Client ID ownership.
 
 use revoq_rows::ReadError;
 
@@ -9,10 +9,11 @@ use crate::records::{ProgressRow, PurgedRow, SessionRow, WillRow};
 use crate::transaction::Transaction;
 use crate::{Effect, Outcome, Position, Process};
 
-/// For so long, ms, the node of a connection that was taken over may say that its client had said goodbye.
+/// How long the previous node may take to report a clean DISCONNECT after a takeover, in milliseconds.
 const GOODBYE: u64 = 1000;
 
-/// Gives the client id to a connection. The one before is fenced from here on, wherever it is.
+/// Assigns the client ID to a connection. From this position on, the previous connection is fenced, whichever
+/// node it is on.
 pub(super) fn claim(
     transaction: &mut Transaction<'_>,
     Origin { process, number: command, position }: Origin,
@@ -81,7 +82,7 @@ fn stored_will(transaction: &Transaction<'_>, claim: &Claim<'_>) -> Result<Optio
     }))
 }
 
-/// A connected session is found by its process and by its client's credentials.
+/// Indexes a connected session by its process and by its client's credentials.
 fn hold(
     transaction: &mut Transaction<'_>,
     key: &[u8],
@@ -95,7 +96,7 @@ fn hold(
     }
 }
 
-/// Whether a credential has ended since the client was let in.
+/// Whether a credential has become invalid since the client was accepted.
 fn is_outdated(transaction: &Transaction<'_>, claim: &Claim<'_>) -> Result<bool, ReadError> {
     for fingerprint in &claim.fingerprints {
         let purged = transaction.row::<PurgedRow>(&keys::purged(fingerprint))?;
@@ -106,7 +107,7 @@ fn is_outdated(transaction: &Transaction<'_>, claim: &Claim<'_>) -> Result<bool,
     Ok(false)
 }
 
-/// The session that goes on, out of every index. One that does not go on has ended.
+/// Returns the session to resume, removed from all indexes. Ends the session if it cannot be resumed.
 fn take_over(
     transaction: &mut Transaction<'_>,
     key: &[u8],
@@ -123,20 +124,21 @@ fn take_over(
         let will = session.will.take_if(|will| will.delay_s == 0 || has_ended);
         will.into_iter().try_for_each(|will| leave_will(transaction, key, &session, will))?;
     } else if let Some(will) = session.will.take_if(|will| has_come(will.due)) {
-        // Nobody has looked after what is due yet.
+        // The will is due, but no tick has processed it yet.
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
     if has_ended {
         sessions::end(transaction, key, &session)?;
         return Ok(None);
     }
-    // The client is back before its will is due: that is void ([MQTT-3.1.3-9]).
+    // The client reconnected before its will was due, so the will is discarded ([MQTT-3.1.3-9]).
     session.will = None;
     sessions::leave_indexes(transaction, key, &session);
     Ok(Some(session))
 }
 
-/// A connection is taken over. Its client may have said goodbye just before: then its node will say so.
+/// Holds back the will of a connection that is taken over. Its client may have just disconnected cleanly, in
+/// which case its node will report that.
 fn leave_will(
     transaction: &mut Transaction<'_>,
     session_key: &[u8],
@@ -152,7 +154,7 @@ fn leave_will(
     Ok(())
 }
 
-/// The will of a connection that was taken over, if nothing has become of it yet.
+/// Removes and returns the will of a connection that was taken over, if it is still held back.
 fn take_left_will(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<Option<WillRow>, ReadError> {
     let will = transaction.row::<WillRow>(key)?;
     if let Some(will) = &will {
@@ -162,13 +164,13 @@ fn take_left_will(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<Optio
     Ok(will)
 }
 
-/// Nobody said how a connection ended that was taken over.
+/// Fires the will of a connection that was taken over, because its node did not report how it ended.
 pub(super) fn come_due(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
     let Some(will) = take_left_will(transaction, key)? else { return Ok(()) };
     wills::fire_as(transaction, keys::tenant(key)?, will.author, &will.message)
 }
 
-/// What came of the claim that this very command made, if it still stands.
+/// Returns the outcome of a resent claim, if the claim that this same command made is still current.
 pub(super) fn recall(
     transaction: &mut Transaction<'_>,
     Origin { process, number, .. }: Origin,
@@ -185,8 +187,8 @@ pub(super) fn recall(
     })
 }
 
-/// A connection gets its client id back, if nobody has claimed that since its process was lost. Its will was published then. A session
-/// that was to end with its connection is not known any more.
+/// Restores the client ID of a connection, unless another has claimed it since the process was lost. The will
+/// was published at the time of the loss. A session that ends with its connection no longer exists.
 pub(super) fn give_back(
     transaction: &mut Transaction<'_>,
     process: Process,
@@ -210,7 +212,7 @@ pub(super) fn give_back(
     Ok(Outcome::Done)
 }
 
-/// The connection has ended: the session waits for its client, or ends too.
+/// Handles the end of a connection: the session goes offline, or ends too.
 pub(super) fn detach(transaction: &mut Transaction<'_>, detach: &Detach<'_>) -> Result<Outcome, ReadError> {
     let (key, tenant) = (keys::session(&detach.client), detach.client.tenant);
     let standing = will_standing(transaction, detach)?;

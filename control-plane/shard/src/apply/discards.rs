@@ -1,4 +1,4 @@
-//! What administrators take out of the state, and what a tenant leaves that is no more.
+//! Deletion of state by administrators, and cleanup after deleted tenants.
 
 use revoq_rows::{ReadError, decode_row};
 
@@ -25,8 +25,8 @@ pub(super) fn perform(
     }
 }
 
-/// Takes out what a deleted tenant has left, a step at a time. Where a session or a retained message came after `until`, another
-/// tenant has the name by now, and the rest belongs to that one.
+/// Removes the state of a deleted tenant, one step at a time. If a session or retained message is newer than
+/// `until`, a new tenant has taken the name and owns the remaining rows.
 fn forget(transaction: &mut Transaction<'_>, tenant: &str, until: Position) -> Result<Outcome, ReadError> {
     let mut room = STEP;
     for (key, row) in transaction.below(keys::sessions(tenant), room)? {
@@ -55,13 +55,13 @@ fn forget(transaction: &mut Transaction<'_>, tenant: &str, until: Position) -> R
         queues::sweep(transaction, &sweep)?;
         return Ok(Outcome::More);
     }
-    // Counts.
+    // Only the counters remain.
     let rest = transaction.below(keys::all_of(tenant), STEP)?;
     rest.iter().for_each(|(key, _)| transaction.delete(key.clone()));
     Ok(if rest.len() == STEP { Outcome::More } else { Outcome::Done })
 }
 
-/// Ends a session, if it has not ended yet. One that is in use stays, unless its connection may end too.
+/// Ends a session if it still exists. A connected session is ended only if `disconnects` is set.
 fn end(
     transaction: &mut Transaction<'_>,
     client: &Client<'_>,

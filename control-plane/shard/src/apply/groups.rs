@@ -1,7 +1,8 @@
-//! Shared subscriptions of kept sessions: each member has a queue of its own, and each message goes into one of them.
+//! Shared subscriptions of persistent sessions. Each member has its own queue, and each message goes to one
+//! of the queues.
 //!
-//! What waits for a member that is away goes to those that are connected, unless its client may have it with QoS 2
-//! ([MQTT-4.8.2-5]). That takes steps, which time brings: see [`pass_on`].
+//! Messages queued for an offline member are redistributed to connected members, unless the client may
+//! already have received them with QoS 2 ([MQTT-4.8.2-5]). This runs in timer-driven steps: see [`pass_on`].
 
 use bytes::Bytes;
 use revoq_rows::{ReadError, Reader as _, decode_row};
@@ -12,7 +13,7 @@ use crate::records::{FilterRow, GroupRow, MessageRow, ProgressRow};
 use crate::transaction::Transaction;
 use crate::{Effect, Position, Rule};
 
-/// Messages that go to other members in one step. Each needs a position.
+/// The maximum number of messages redistributed in one step. Each needs a position.
 const PASSED_MAX: usize = 256;
 
 /// A shared subscription of a tenant, and the number of a member's queue in it.
@@ -35,14 +36,14 @@ pub(super) fn join(
     arrive(transaction, tenant, (group, number), row)
 }
 
-/// The client of a session is connected, which is a member of these.
+/// Marks a session as connected in each of its shared subscriptions.
 pub(super) fn enter(
     transaction: &mut Transaction<'_>,
     tenant: &str,
     groups: &[Member],
 ) -> Result<(), ReadError> {
     for (group, queue) in groups {
-        // It may have taken over from another connection.
+        // After a takeover, the member is already marked as connected.
         let is_there = transaction.exists(&keys::present(tenant, *group, *queue))?;
         let row = transaction.row::<GroupRow>(&keys::group(tenant, *group))?;
         if let Some(row) = row.filter(|_| !is_there) {
@@ -61,14 +62,14 @@ fn arrive(
     transaction.mark(keys::present(tenant, group, queue));
     row.present += 1;
     if row.present == 1 && row.members > 1 {
-        // What came while everybody was away.
+        // Redistribute the messages that arrived while all members were offline.
         plan(transaction, tenant, group, &mut row);
     }
     keep(transaction, tenant, group, &row);
     Ok(())
 }
 
-/// The client of a session is away, which is a member of these.
+/// Marks a session as offline in each of its shared subscriptions.
 pub(super) fn go_away(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -99,7 +100,7 @@ fn depart(
     Ok(())
 }
 
-/// A session is no member any more. What waits for it goes to others; with the last one it goes away.
+/// Removes a member. Its queued messages go to the other members, or are discarded if it was the last.
 pub(super) fn leave(
     transaction: &mut Transaction<'_>,
     (tenant, session): (&str, Position),
@@ -125,7 +126,7 @@ pub(super) fn leave(
     Ok(())
 }
 
-/// Writes the row, and tells broker nodes what it says.
+/// Writes the row, and announces its member counts to broker nodes.
 fn keep(transaction: &mut Transaction<'_>, tenant: &str, group: u64, row: &GroupRow) {
     let key = keys::group(tenant, group);
     if row.members > 0 || row.passing_on.is_some() {
@@ -154,7 +155,7 @@ fn change_progress(
     Ok(())
 }
 
-/// Messages that a client may have with QoS 2: nobody else is to get them.
+/// Returns the messages that the client may have received with QoS 2. No other member may receive them.
 fn begun(
     transaction: &Transaction<'_>,
     (tenant, session): (&str, Position),
@@ -165,7 +166,8 @@ fn begun(
     Ok(begun.filter_map(|exchange| exchange.message).collect())
 }
 
-/// Whose turn it is: a member that is connected, or any one where none is. Its row, and the key of that.
+/// Chooses the next member in turn, among the connected members if there are any. Returns the key and row of
+/// its queue.
 pub(super) fn choose(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -214,13 +216,13 @@ fn first_member(
     }
 }
 
-/// Has [`pass_on`] look at all members, from now on.
+/// Schedules [`pass_on`] to run now, starting from the first member.
 fn plan(transaction: &mut Transaction<'_>, tenant: &str, group: u64, row: &mut GroupRow) {
     row.passing_on = Some(Position::START);
     transaction.mark(keys::due(transaction.time, &keys::group(tenant, group)));
 }
 
-/// Gives what waits for members that are away, or that have left, to those that are connected: a step.
+/// Runs one step of redistributing messages from offline and former members to connected members.
 pub(super) fn pass_on(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
     let (tenant, group) = (keys::tenant(key)?, keys::last_number(key)?.0);
     let row = transaction.row::<GroupRow>(key)?;
@@ -243,7 +245,7 @@ pub(super) fn pass_on(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(
             done = queue.number;
         }
     }
-    // Whoever got something has changed the row.
+    // Read the row again, because choosing a recipient changes it.
     let Some(mut row) = transaction.row::<GroupRow>(key)? else { return Ok(()) };
     row.passing_on = (!is_over).then_some(done);
     if !is_over {
@@ -257,7 +259,7 @@ pub(super) fn pass_on(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(
     Ok(())
 }
 
-/// Gives what waits for one member to others, unless it is connected. False: there may be more.
+/// Redistributes one member's messages, unless it is connected. Returns `false` if more may remain.
 fn empty(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -268,7 +270,7 @@ fn empty(
     if transaction.exists(&keys::present(tenant, group, queue.number))? {
         return Ok(true);
     }
-    // Of a member that has left nothing is there that its client may have.
+    // A former member's queue no longer holds messages that its client may have received.
     let member = queue.only.filter(|_| queue.subscribers > 0);
     let begun = member.map(|session| begun(transaction, (tenant, session))).transpose()?.unwrap_or_default();
     let most = *room + begun.len();
@@ -290,7 +292,8 @@ fn empty(
     Ok(true)
 }
 
-/// A message goes from one queue into that of whoever has the next turn. There it is a new one: that session may be past its place.
+/// Moves a message to the queue of the next member in turn. It gets a new position, because that session may
+/// already be past the old one.
 fn hand_over(
     transaction: &mut Transaction<'_>,
     tenant: &str,

@@ -1,7 +1,8 @@
-//! Applying an entry: the one place where the state changes.
+//! Applies log entries. This is the only place where the state changes.
 //!
-//! [`apply`] is a pure function of the rows, the index and the entry, so that all replicas come to the same rows. What it does
-//! for an existing command changes only by a [`Rule`](crate::Rule): replicas of two releases apply the same log.
+//! [`apply`] is a pure function of the rows, the index and the entry, so all replicas compute the same rows.
+//! Replicas of two releases apply the same log, so only a [`Rule`](crate::Rule) may change the behavior of an
+//! existing command.
 
 mod claims;
 mod discards;
@@ -25,37 +26,38 @@ use crate::records::NodeRow;
 use crate::transaction::Transaction;
 use crate::{Command, Effect, Outcome, Position};
 
-/// What an entry comes to.
+/// The result of applying an entry.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The rows to write, in one batch, in key order.
     pub writes: Vec<Write>,
-    /// What the leader is to act on once they are written, in order.
+    /// The effects for the leader to act on, in order, once the rows are written.
     pub effects: Vec<Effect>,
 }
 
-/// Rows that one step of the leader's commands looks at. What is left comes with the same command again.
+/// The number of rows that one step of a leader command processes. The command is repeated for the rest.
 const STEP: usize = 1000;
-/// Positions that a command of the leader may need: its own, and one for each will that comes of it.
+/// The positions that a leader command may need: its own, and one for each will that it fires.
 const PLACES_OF_STEP: u64 = STEP as u64 + 1;
 const _: () = assert!(WILLS_MAX <= STEP, "each will that is published takes a position");
-/// The same for a command of a broker node: it ends one session at most, has a message for shared subscriptions, or fetches some.
+/// The positions that a broker node's command may need. It ends at most one session, queues a message for
+/// shared subscriptions, or fetches retained messages.
 const PLACES_OF_COMMAND: u64 = 2 + if GROUPS_MAX > FETCHED_MAX { GROUPS_MAX } else { FETCHED_MAX } as u64;
 
-/// Where a command comes from, and where it stands.
+/// The sender and position of a command.
 #[derive(Clone, Copy)]
 struct Origin {
     process: Process,
-    /// As its process counts.
+    /// The sequence number that the process assigned.
     number: u64,
     position: Position,
 }
 
-/// Applies an entry. The writes are to be committed before the next one is applied; an error is the store's, and nothing was
-/// applied. Bytes that are no entry change nothing.
+/// Applies an entry. The caller must commit the writes before it applies the next entry. An entry that cannot
+/// be decoded changes nothing.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if the store cannot read a row. Nothing is applied in that case.
 pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Result<Applied, ReadError> {
     let Ok(parsed) = revoq_rows::decode::<Entry<'_>>(entry) else { return Ok(Applied::default()) };
     let mut transaction = Transaction::new(reader, index, &parsed);
@@ -69,7 +71,7 @@ pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Resu
     Ok(Applied { writes, effects })
 }
 
-/// The commands of a broker node: each once, in order.
+/// Applies the commands of a broker node, each once and in order.
 fn take(
     transaction: &mut Transaction<'_>,
     entry: &Bytes,
@@ -77,7 +79,7 @@ fn take(
     to: Process,
 ) -> Result<(), ReadError> {
     let key = keys::node(to.node);
-    // What a process sent that another one has replaced comes too late.
+    // Ignore late commands from a process that has been replaced.
     let Some(mut node) = transaction.row::<NodeRow>(&key)?.filter(|node| node.process == to) else {
         return Ok(());
     };
@@ -103,7 +105,8 @@ fn take(
     Ok(())
 }
 
-/// The next command; `Some(None)`: of a later release, or nonsense, but others may stand behind it.
+/// Decodes the next command. `Some(None)` means that it is invalid or from a later release, but more commands
+/// may follow.
 #[expect(clippy::option_option, reason = "the end is no command that is not known")]
 fn next<'b>(decoder: &mut Decoder<'b>) -> Option<Option<Command<'b>>> {
     let begin = decoder.position();
@@ -114,7 +117,7 @@ fn next<'b>(decoder: &mut Decoder<'b>) -> Option<Option<Command<'b>>> {
     decoder.skip().is_ok().then_some(None)
 }
 
-/// Commands of the leader and of administrators. Those for which the entry has no room left are to be sent again.
+/// Applies commands from the leader and administrators. Any that do not fit in the entry must be resubmitted.
 fn take_own(transaction: &mut Transaction<'_>, batch: &Batch<'_>) -> Result<(), ReadError> {
     let mut decoder = Decoder::new(batch.commands);
     let mut number = batch.first;
@@ -172,7 +175,7 @@ fn perform(
     }
 }
 
-/// A command that was applied before, and whose answer did not arrive: what came of it.
+/// Reconstructs the outcome of a command that was already applied, but whose response was lost.
 fn recall(
     transaction: &mut Transaction<'_>,
     entry: &Bytes,

@@ -1,4 +1,4 @@
-//! How far kept sessions have come, and which messages are on their way to their clients.
+//! The delivery progress and in-flight messages of persistent sessions.
 
 use revoq_rows::ReadError;
 
@@ -9,7 +9,7 @@ use crate::records::{ProgressRow, Queued};
 use crate::transaction::Transaction;
 use crate::{Outcome, Position};
 
-/// The progress of a session, if it is kept and this claim of it still stands.
+/// Returns the progress of a session, if the session is persistent and this claim is still current.
 pub(super) fn of(
     transaction: &Transaction<'_>,
     session: &Session<'_>,
@@ -18,7 +18,8 @@ pub(super) fn of(
     Ok(row.filter(|row| row.claim == session.claim))
 }
 
-/// Changes it. What the node of a connection that was just taken over says counts too, if it `is_last_word`.
+/// Updates the progress of a session. If `is_last_word` is set, a final report from the connection that was
+/// just taken over is also accepted.
 fn change(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,
@@ -54,7 +55,7 @@ pub(super) fn sent(
     session: &Session<'_>,
     exchanges: &[Exchange],
 ) -> Result<Outcome, ReadError> {
-    // Of QoS 2 a message may not leave any more.
+    // A connection that was taken over may not send any more QoS 2 messages.
     let is_last_word = exchanges.iter().all(|exchange| exchange.is_at_least_once);
     change(transaction, session, is_last_word, |transaction, row| {
         let again = sent_again(row);
@@ -69,7 +70,7 @@ pub(super) fn sent(
     })
 }
 
-/// The client has these messages: only their identifiers are left.
+/// Records that the client has received these messages. Only their packet identifiers remain.
 pub(super) fn received(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,
@@ -104,14 +105,14 @@ pub(super) fn advance(
     })
 }
 
-/// Messages of QoS 2 that the connection now may have sent again under their identifiers, when the node of the one before has the last
-/// word: that does not know what became of them.
+/// During the previous node's final report, returns the QoS 2 messages that the current connection may have
+/// resent under the same identifiers. The previous node does not know their current state.
 fn sent_again(row: &ProgressRow) -> Vec<Exchange> {
     let is_open = |exchange: &&Exchange| !exchange.is_at_least_once && exchange.message.is_some();
     if row.before.is_none() { Vec::new() } else { row.exchanges.iter().filter(is_open).copied().collect() }
 }
 
-/// A session is done with messages. Those that nobody else needs go at once.
+/// Marks messages as finished for a session, and immediately deletes those that no other session needs.
 fn finish(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,

@@ -1,4 +1,4 @@
-//! Messages into the queues of the filters that match them, and into what is retained.
+//! Adds messages to the queues of matching filters, and stores retained messages.
 
 use bytes::Bytes;
 use revoq_message::{Age, Epoch, Message, Tick};
@@ -37,7 +37,8 @@ pub(super) fn publish(
         return Ok(Outcome::Published(true));
     }
     let outcome = store_and_share(transaction, tenant, (position, session.number), &message, groups)?;
-    // In the same entry as the message: whatever dies, it is published once. One that is refused ends its exchange.
+    // Record the identifier in the same entry as the message, so that it is published once whatever crashes.
+    // A rejected message ends its exchange.
     if let (Some(received), Outcome::Published(_)) = (received, outcome) {
         transaction.mark(received);
     }
@@ -82,7 +83,7 @@ pub(super) fn share(
     Ok(outcome)
 }
 
-/// When a message expires.
+/// Returns when a message expires.
 fn expires(transaction: &Transaction<'_>, message: &Message) -> Option<u64> {
     let left_s = match message.age(Tick(transaction.time)) {
         Age::Fresh => message.properties().expiry_s?,
@@ -92,7 +93,7 @@ fn expires(transaction: &Transaction<'_>, message: &Message) -> Option<u64> {
     Some(transaction.time.saturating_add(u64::from(left_s) * 1000))
 }
 
-/// Stores a message for the kept sessions that want it, and retains it if it says so.
+/// Queues a message for matching persistent sessions, and retains it if RETAIN is set.
 pub(super) fn store(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -115,7 +116,7 @@ pub(super) fn store(
     wait(transaction, tenant, (position, publisher), wanted, message, expires)
 }
 
-/// Has a message wait in queues.
+/// Stores a message and adds it to `queues`.
 pub(super) fn wait(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -140,7 +141,7 @@ pub(super) fn wait(
     Ok(Outcome::Published(true))
 }
 
-/// Counts a message that is to wait. False: there is no room for it.
+/// Charges a message to the tenant's queue quota. Returns `false` if it does not fit.
 fn make_room(transaction: &mut Transaction<'_>, tenant: &str, len: usize) -> Result<bool, ReadError> {
     let (limits, bytes) = (transaction.limits, len as u64);
     let sums = transaction.sums(tenant)?;
@@ -161,8 +162,8 @@ fn put(transaction: &mut Transaction<'_>, tenant: &str, position: Position, row:
     transaction.put(key, row);
 }
 
-/// Has the retained message of a topic wait for one session, if it is still the one that was read. The session subscribes to the filter
-/// with the second number, and reads it from the queue with the first one.
+/// Queues a topic's retained message for one session, if it is still the message that was read. The session
+/// subscribes to `filter`, and reads the message from `queue`.
 pub(super) fn fetch(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,
@@ -204,7 +205,7 @@ fn enqueue(
     Ok(queued)
 }
 
-/// The filters of kept sessions that match a topic.
+/// Returns the filters of persistent sessions that match a topic.
 fn matching(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -228,8 +229,8 @@ fn matching(
     Ok(matching)
 }
 
-/// Keeps a message in the place of the one before; one without payload takes that out. So does one without room: what is retained is
-/// never older than what was published.
+/// Replaces the retained message of a topic. An empty payload only deletes the previous message. So does a
+/// message that exceeds the quota, so that an outdated message is never retained.
 fn retain(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -257,7 +258,7 @@ fn retain(
     Ok(())
 }
 
-/// A retained message, if there is one, with all that says so.
+/// Deletes a retained message, if there is one, along with its timer and its share of the counters.
 fn remove(transaction: &mut Transaction<'_>, tenant: &str, key: &[u8]) -> Result<(), ReadError> {
     let Some(row) = transaction.get(key)? else { return Ok(()) };
     let RetainedRow { message, expires, .. } = decode_row(key, &row)?;
@@ -270,7 +271,7 @@ fn remove(transaction: &mut Transaction<'_>, tenant: &str, key: &[u8]) -> Result
     Ok(())
 }
 
-/// Takes out the retained message of a topic, unless it was published after `until`.
+/// Deletes the retained message of a topic, unless it was published after `until`.
 pub(super) fn discard(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -280,7 +281,7 @@ pub(super) fn discard(
     discard_row(transaction, tenant, &keys::retained(tenant, topic.as_bytes()), until).map(drop)
 }
 
-/// The same by its key. False: it stays.
+/// Like [`discard`], but by key. Returns `false` if the message is not deleted.
 pub(super) fn discard_row(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -295,7 +296,7 @@ pub(super) fn discard_row(
     Ok(true)
 }
 
-/// The time of a retained message is over, unless another has taken its place.
+/// Deletes an expired retained message, unless it has been replaced.
 pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> Result<(), ReadError> {
     let Some(row) = transaction.get(key)? else { return Ok(()) };
     if decode_row::<RetainedRow<'_>>(key, &row)?.expires == Some(at) {
@@ -304,7 +305,8 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> 
     Ok(())
 }
 
-/// Where a message stands that was published before. Of one that is retained no more, only that others came later.
+/// Returns the position of a message that was already published. If it is no longer retained, returns
+/// [`Position::START`], which shows only that it was superseded.
 pub(super) fn recall(
     transaction: &Transaction<'_>,
     entry: &Bytes,

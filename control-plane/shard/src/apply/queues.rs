@@ -1,4 +1,4 @@
-//! Messages out of the queues, and out of the state with the last of them.
+//! Removes messages from queues, and deletes a message when it leaves its last queue.
 
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
@@ -9,10 +9,12 @@ use crate::records::{FilterRow, MessageRow, Queued};
 use crate::transaction::Transaction;
 use crate::{Outcome, Position};
 
-/// A full queue loses this part of its messages at a time: looking for the oldest costs more than a message.
+/// A full queue drops one in this many messages at a time, because finding the oldest costs more than
+/// handling a message.
 const ROOM_PART: u64 = 8;
 
-/// Takes a message out of the queues that are meant. True: it is in no other, and gone.
+/// Removes a message from the queues that `is_meant` selects. Returns `true` if no other queue holds it, so
+/// that it is deleted.
 pub(super) fn release(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -25,7 +27,7 @@ pub(super) fn release(
     let mut left = 0;
     for queued in &filters {
         let row = keys::queued(tenant, queued.filter, position);
-        // Where it stands in one queue only, it is still there.
+        // A message with only one queue must still be in it, so the lookup is skipped.
         if filters.len() > 1 && !transaction.exists(&row)? {
             continue;
         }
@@ -47,7 +49,7 @@ pub(super) fn release(
     Ok(true)
 }
 
-/// The time of a message that waits is over.
+/// Deletes a queued message that has expired.
 pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<(), ReadError> {
     if transaction.exists(key)? {
         let tenant = keys::tenant(key)?;
@@ -57,8 +59,8 @@ pub(super) fn expire(transaction: &mut Transaction<'_>, key: &[u8]) -> Result<()
     Ok(())
 }
 
-/// A message does not expire once it was sent to a client (MQTT 5.0 section 4.3.3): it may have to be sent again. Broker nodes
-/// don't send it to anybody else whose time for it is over.
+/// Cancels the expiry of a message that was sent to a client, because it may have to be resent (MQTT 5.0
+/// section 4.3.3). Broker nodes do not send it to other clients after its expiry time.
 pub(super) fn outlive(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -72,8 +74,9 @@ pub(super) fn outlive(
     Ok(())
 }
 
-/// Finds where the queue of a filter begins by now. If it is still too long from there on, the oldest make way. Those that were
-/// finished before an older one count, as looking for them would cost more than they are worth.
+/// Finds the current head of a filter's queue, and drops the oldest messages if the queue is still too long.
+/// Messages finished out of order still count toward the length, because finding them would cost more than it
+/// saves.
 pub(super) fn make_room(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -82,7 +85,7 @@ pub(super) fn make_room(
     let limit = transaction.limits.queue_messages.max(1);
     let mut enough = limit;
     let to = keys::queued(tenant, row.number, Position(u64::MAX));
-    // Mostly the first one says that nothing has to be done.
+    // The first row usually shows that nothing needs to be dropped.
     for rows in [1, STEP] {
         let from = keys::queued(tenant, row.number, row.first);
         for (key, bytes) in transaction.scan(&from, &to, rows)? {

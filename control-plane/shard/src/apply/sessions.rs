@@ -1,4 +1,4 @@
-//! Sessions whose clients are away, and how sessions end.
+//! Offline sessions and the end of sessions.
 
 use revoq_rows::ReadError;
 
@@ -7,7 +7,8 @@ use crate::keys;
 use crate::records::{ProgressRow, SessionRow};
 use crate::transaction::Transaction;
 
-/// The connection of a session has ended. Its will fires, or waits; the session waits, or ends.
+/// Handles the end of a session's connection. The will fires or is delayed, and the session goes offline or
+/// ends.
 pub(super) fn go_away(
     transaction: &mut Transaction<'_>,
     key: &[u8],
@@ -30,7 +31,7 @@ pub(super) fn go_away(
     session.away = Some(transaction.time);
     session.ends = (session.expiry_s < u32::MAX).then(|| after(session.expiry_s));
     if let Some(will) = &mut session.will {
-        // The end of the session does not wait for it (MQTT 5.0 section 3.1.3.2.2).
+        // If the session ends first, the will fires then (MQTT 5.0 section 3.1.3.2.2).
         will.due = Some(after(will.delay_s));
     }
     for fingerprint in &session.fingerprints {
@@ -40,7 +41,7 @@ pub(super) fn go_away(
     Ok(())
 }
 
-/// Time does the rest.
+/// Stores an offline session, with a timer for its delayed will or its expiry, whichever is first.
 fn wait(transaction: &mut Transaction<'_>, key: &[u8], mut session: SessionRow) {
     session.due = session.will.as_ref().and_then(|will| will.due).into_iter().chain(session.ends).min();
     if let Some(due) = session.due {
@@ -49,7 +50,7 @@ fn wait(transaction: &mut Transaction<'_>, key: &[u8], mut session: SessionRow) 
     transaction.put(key.to_vec(), &session);
 }
 
-/// The time has come at which something was to be done about a session.
+/// Handles a delayed will or session expiry that is due.
 pub(super) fn come_due(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -> Result<(), ReadError> {
     let session = transaction.row::<SessionRow>(key)?.filter(|session| session.due == Some(at));
     let Some(mut session) = session else { return Ok(()) };
@@ -66,7 +67,8 @@ pub(super) fn come_due(transaction: &mut Transaction<'_>, key: &[u8], at: u64) -
     Ok(())
 }
 
-/// Ends a session: its will does not wait any longer ([MQTT-3.1.2-8]), and nothing of it is left but messages that nobody needs.
+/// Ends a session and fires its will without further delay ([MQTT-3.1.2-8]). Only unneeded queued messages
+/// are left behind.
 pub(super) fn end(
     transaction: &mut Transaction<'_>,
     key: &[u8],
@@ -89,7 +91,7 @@ pub(super) fn end(
     Ok(())
 }
 
-/// The session is not found any more by its holder, its credentials or its time.
+/// Removes the session from the holder, credential and timer indexes.
 pub(super) fn leave_indexes(transaction: &mut Transaction<'_>, key: &[u8], session: &SessionRow) {
     if let Some(holder) = &session.holder {
         transaction.delete([keys::held(holder), key.to_vec()].concat());

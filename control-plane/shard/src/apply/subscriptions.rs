@@ -1,4 +1,4 @@
-//! What kept sessions subscribe to.
+//! The subscriptions of persistent sessions.
 
 use bytes::Bytes;
 use revoq_message::SubscriptionTerms;
@@ -14,7 +14,7 @@ use crate::topics::shape;
 use crate::transaction::Transaction;
 use crate::{Effect, Outcome, Position};
 
-/// Shapes of filters that a tenant may use: each message is looked up by every one of them.
+/// The maximum number of filter shapes per tenant. Each message is looked up once per shape.
 const SHAPES_MAX: usize = 256;
 
 pub(super) fn subscribe(
@@ -40,7 +40,7 @@ pub(super) fn subscribe(
         }
     };
     let Some(mut row) = row else {
-        // The broker node forgets what it had before, too.
+        // The broker node also drops its previous subscription to this filter.
         transaction.delete(key);
         return Ok(Outcome::Full);
     };
@@ -52,7 +52,7 @@ pub(super) fn subscribe(
     Ok(Outcome::Subscribed { filter: row.filter, is_new, since: row.since })
 }
 
-/// A new subscription, with its queue if messages wait for it. `None`: there are too many shapes.
+/// Creates a subscription, with a queue if `is_queued`. Returns `None` if there are too many shapes.
 fn begin(
     transaction: &mut Transaction<'_>,
     position: Position,
@@ -82,15 +82,15 @@ fn begin(
     Ok(row.filter.is_some().then_some(row))
 }
 
-/// Whether messages wait for it: those of QoS 0 never do, nor those of a shared subscription without a group. `None`: it is no
-/// subscription.
+/// Whether messages are queued for the subscription. They never are for QoS 0, or for a shared subscription
+/// without a group. Returns `None` if the subscription is invalid.
 fn is_queued(Subscribe { filter, terms, group, .. }: &Subscribe<'_>) -> Option<bool> {
     let filter: TopicFilter = filter.parse().ok()?;
     let terms = SubscriptionTerms::decode(&mut Bytes::copy_from_slice(terms)).ok()?;
     Some(filter.is_shared() == group.is_some() && terms.options.qos > QoS::AtMostOnce)
 }
 
-/// Whether there are retained messages that the subscription asks for. Those of QoS 0 never wait.
+/// Whether there are retained messages to read for the subscription. They are never queued for QoS 0.
 fn is_read(
     transaction: &Transaction<'_>,
     subscribe: &Subscribe<'_>,
@@ -108,7 +108,7 @@ fn is_read(
     Ok(!found.is_empty() || next.is_some())
 }
 
-/// Makes a session a subscriber of a filter. `None`: there are too many shapes.
+/// Adds a session to a filter's subscribers. Returns `None` if there are too many shapes.
 fn join(
     transaction: &mut Transaction<'_>,
     position: Position,
@@ -134,7 +134,7 @@ fn join(
     Ok(Some(row.number))
 }
 
-/// What a subscription that was made before is. One that is not there was refused, or is gone again.
+/// Returns the outcome of a resent subscription. If it is missing, it was rejected or has since been removed.
 pub(super) fn recall(transaction: &Transaction<'_>, subscribe: &Subscribe<'_>) -> Result<Outcome, ReadError> {
     let Subscribe { session, filter, .. } = subscribe;
     if progress::of(transaction, session)?.is_none() {
@@ -180,7 +180,7 @@ pub(super) fn remove(
     Ok(())
 }
 
-/// A session is no subscriber any more. With the last one the filter goes, and its queue is emptied later.
+/// Removes a subscriber. After the last one, the filter is deleted and its queue is emptied later.
 fn leave(
     transaction: &mut Transaction<'_>,
     (tenant, session): (&str, Position),
@@ -219,7 +219,7 @@ fn announce(transaction: &mut Transaction<'_>, tenant: &str, filter: &str, is_wa
     transaction.effects.push(Effect::Interest { tenant, filter, is_wanted });
 }
 
-/// Retained messages for a subscription wait for its session from now on.
+/// Queues retained messages for a subscription.
 pub(super) fn fetch(
     transaction: &mut Transaction<'_>,
     position: Position,

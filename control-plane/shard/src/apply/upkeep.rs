@@ -1,4 +1,5 @@
-//! Commands of the leader and of administrators. Each takes a bounded step, and says whether there is more.
+//! Commands from the leader and administrators. Each does a bounded amount of work, and reports whether more
+//! remains.
 
 use revoq_rows::{ReadError, Reader as _};
 
@@ -10,7 +11,8 @@ use crate::keys;
 use crate::records::{NodeRow, PurgedRow, SessionRow};
 use crate::transaction::Transaction;
 
-/// For so long, ms, a claim may be under way that was judged before its credential ended.
+/// How long a claim that was evaluated before its credential became invalid may remain in flight, in
+/// milliseconds.
 const PURGED_FOR: u64 = 24 * 3_600 * 1000;
 
 pub(super) fn perform(
@@ -33,8 +35,9 @@ pub(super) fn perform(
     }
 }
 
-/// A process counts its commands from 1 on. What the one before it still has under way is not heard any more, unless it is greeted
-/// again: a stream of a process that has ended may be opened late, and took its place for a moment.
+/// Makes `process` the current process of its node. A process numbers its commands from 1. In-flight commands
+/// of the previous process are ignored unless it is greeted again. That happens when the stream of an exited
+/// process opens late and briefly displaces the live one.
 fn greet(transaction: &mut Transaction<'_>, process: Process) -> Result<Outcome, ReadError> {
     let key = keys::node(process.node);
     let known = transaction.row::<NodeRow>(&key)?;
@@ -65,7 +68,7 @@ fn tick(transaction: &mut Transaction<'_>) -> Result<Outcome, ReadError> {
     Ok(if due.len() == STEP { Outcome::More } else { Outcome::Done })
 }
 
-/// The clients of a process are away.
+/// Marks the clients of a lost process as offline.
 fn lose(transaction: &mut Transaction<'_>, process: &Process) -> Result<Outcome, ReadError> {
     let prefix = keys::held(process);
     let held = transaction.below(prefix.clone(), STEP)?;
@@ -80,7 +83,7 @@ fn lose(transaction: &mut Transaction<'_>, process: &Process) -> Result<Outcome,
     Ok(if held.len() == STEP { Outcome::More } else { Outcome::Done })
 }
 
-/// Ends the sessions that used a credential, and refuses claims that were judged before it ended.
+/// Ends the sessions that used a credential, and rejects claims that were evaluated before it became invalid.
 fn purge(transaction: &mut Transaction<'_>, purge: &Purge) -> Result<Outcome, ReadError> {
     remember(transaction, purge)?;
     let prefix = keys::used(&purge.fingerprint);
@@ -98,7 +101,7 @@ fn purge(transaction: &mut Transaction<'_>, purge: &Purge) -> Result<Outcome, Re
     Ok(if used.len() == STEP { Outcome::More } else { Outcome::Done })
 }
 
-/// Remembers the last revision that ended a credential.
+/// Records the latest revision that invalidated a credential.
 fn remember(transaction: &mut Transaction<'_>, purge: &Purge) -> Result<(), ReadError> {
     let key = keys::purged(&purge.fingerprint);
     if let Some(before) = transaction.row::<PurgedRow>(&key)? {

@@ -18,7 +18,7 @@ pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<Aut
     Ok(Author { device: device.to_owned(), client_id: id.to_owned(), fingerprints: fingerprints.to_vec() })
 }
 
-/// The will of the session with this key is due.
+/// Fires the will of the session with this key.
 pub(super) fn fire(
     transaction: &mut Transaction<'_>,
     session: &[u8],
@@ -28,7 +28,7 @@ pub(super) fn fire(
     fire_as(transaction, keys::tenant(session)?, Some(author(session, fingerprints)?), will)
 }
 
-/// A will is due. It takes one position, whether it is published or becomes pending.
+/// Fires a will. It takes one position, whether it is published or becomes pending.
 pub(super) fn fire_as(
     transaction: &mut Transaction<'_>,
     tenant: &str,

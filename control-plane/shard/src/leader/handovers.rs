@@ -1,5 +1,6 @@
-//! A client comes to another node while its old connection stands. The new one goes on where the old one was, so its claim is answered
-//! once the node before has said how far the client had come.
+//! Session handover, when a client connects to another node while its old connection is still open. The new
+//! connection resumes where the old one stopped, so the response to its claim is held until the previous node
+//! has reported the client's progress.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -9,37 +10,39 @@ use revoq_lease::Moment;
 use super::Answer;
 use crate::{Position, Process};
 
-/// For so long a node is waited for. Without its word the client may get messages again under other identifiers.
+/// How long to wait for the previous node. Without its report, the client may receive messages again under
+/// different packet identifiers.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// The answers that wait.
+/// The claim responses that are being held.
 #[derive(Debug, Default)]
 pub(super) struct Handovers {
-    /// By where the connection before was claimed, with the process that has it.
+    /// Keyed by the claim of the previous connection, with the process that holds that connection.
     waiting: HashMap<Position, (Process, Answer)>,
-    /// Until when, in order.
+    /// The deadlines, in order.
     ends: VecDeque<(Moment, Position)>,
 }
 
 impl Handovers {
-    /// This answer waits for the last word about a connection.
+    /// Holds a response until the final report on the previous connection arrives.
     pub(super) fn wait(&mut self, now: Moment, (from, claim): (Process, Position), answer: Answer) {
         self.waiting.insert(claim, (from, answer));
         self.ends.push_back((now + PATIENCE, claim));
     }
 
-    /// The last word about a connection was said.
+    /// Handles the final report on a connection, and returns the response that waited for it.
     pub(super) fn parted(&mut self, claim: Position) -> Option<Answer> {
         self.waiting.remove(&claim).map(|(_, answer)| answer)
     }
 
-    /// The stream of a process has ended: it says nothing, and needs no answer.
+    /// Handles the end of a process's stream. Drops the responses addressed to it, and returns those that
+    /// waited for its report.
     pub(super) fn close(&mut self, process: &Process) -> Vec<Answer> {
         self.waiting.retain(|_, (_, answer)| answer.to != *process);
         self.waiting.extract_if(|_, (from, _)| from == process).map(|(_, (_, answer))| answer).collect()
     }
 
-    /// An answer that has waited for long enough.
+    /// Returns the next response whose deadline has passed.
     pub(super) fn next_late(&mut self, now: Moment) -> Option<Answer> {
         while let Some((_, claim)) = self.ends.pop_front_if(|(end, _)| *end <= now) {
             if let Some(answer) = self.parted(claim) {

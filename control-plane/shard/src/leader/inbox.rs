@@ -1,4 +1,4 @@
-//! Commands on their way into the log.
+//! Batches commands into log entries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -8,17 +8,18 @@ use revoq_lease::Moment;
 use crate::entry::{Batch, Entry, Limits, Process};
 use crate::{Command, Outcome};
 
-/// Entries that are under way at a time.
+/// The maximum number of entries in flight.
 const FLYING_MAX: usize = 4;
-/// Commands of an entry at most: each may bring a will, which needs a position too.
+/// The maximum number of commands per entry. Each may fire a will, which also needs a position.
 const COMMANDS_MAX: u64 = 1000;
-/// Bytes of an entry, unless one frame has more.
+/// The maximum size of an entry in bytes, unless a single frame is larger.
 const ENTRY_BYTES: usize = 512 * 1024;
-/// An entry begins when those before it have landed, and no sooner than this after the last of them began, ...
+/// The minimum interval between entries. An entry also waits for those in flight to complete. Many small
+/// entries cost more than they save.
 const GAP: Duration = Duration::from_millis(5);
-/// ... unless it has so many commands, ...
+/// An entry with this many commands is submitted without waiting.
 const FULL_ENOUGH: u64 = 256;
-/// ... or so many bytes: many small ones cost more than they save.
+/// An entry with this many bytes is submitted without waiting.
 const FULL_ENOUGH_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
@@ -26,11 +27,11 @@ pub(super) struct Inbox {
     waiting: VecDeque<Waiting>,
     commands: u64,
     bytes: usize,
-    /// Entries that were submitted, and about which nothing is known.
+    /// The number of submitted entries whose outcome is not yet known.
     flying: usize,
-    /// From when on the next one need not be full enough.
+    /// The earliest time at which an entry below the size thresholds may be submitted.
     next_at: Moment,
-    /// The leader's own commands that were not applied, by number. Some take several steps.
+    /// The leader's own unapplied commands, by sequence number. Some take several steps.
     own: BTreeMap<u64, Vec<u8>>,
     last_own: u64,
 }
@@ -44,7 +45,8 @@ struct Waiting {
 }
 
 impl Inbox {
-    /// Numbers of earlier leaders' commands, which may still be applied, are not those of this one.
+    /// Sequence numbers derive from the term, so they cannot collide with those of earlier leaders, whose
+    /// commands may still be applied.
     pub(super) fn new(term: u64) -> Inbox {
         Inbox {
             waiting: VecDeque::new(),
@@ -79,7 +81,7 @@ impl Inbox {
         self.waiting.push_back(waiting);
     }
 
-    /// One of the leader's own commands was applied.
+    /// Handles the outcome of one of the leader's own commands, and resubmits it if more work remains.
     pub(super) fn settle(&mut self, number: u64, outcome: Outcome) {
         if let Some(command) = self.own.remove(&number)
             && outcome == Outcome::More
@@ -88,29 +90,30 @@ impl Inbox {
         }
     }
 
-    /// The stream of a process has ended: it sends again what is not under way yet.
+    /// Drops the unsubmitted commands of a process whose stream has ended. The process resends them.
     pub(super) fn forget(&mut self, process: &Process) {
         self.waiting.retain(|waiting| waiting.from.as_ref() != Some(process));
         self.commands = self.waiting.iter().map(|waiting| waiting.count).sum();
         self.bytes = self.waiting.iter().map(|waiting| waiting.commands.len()).sum();
     }
 
-    /// It is known what became of an entry.
+    /// Records that an in-flight entry has completed.
     pub(super) fn landed(&mut self) {
         self.flying = self.flying.saturating_sub(1);
     }
 
-    /// Bytes of commands that wait.
+    /// The total size of the queued commands, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The leader's own commands that are not done.
+    /// The number of the leader's own commands that are unfinished.
     pub(super) fn chores(&self) -> usize {
         self.own.len()
     }
 
-    /// When the next entry begins even if it is not full enough. `None`: nothing waits, or one that is under way is waited for.
+    /// When the next entry is due regardless of its size. `None` if no commands are queued, or if an entry is
+    /// in flight.
     pub(super) fn next_timeout(&self) -> Option<Moment> {
         (self.flying == 0 && !self.waiting.is_empty()).then_some(self.next_at)
     }
@@ -125,7 +128,7 @@ impl Inbox {
         let (mut packed, mut commands, mut bytes, mut steps) = (Vec::new(), 0, 0, 0);
         while let Some(next) = self.waiting.front() {
             let fits = commands + next.count <= COMMANDS_MAX && bytes + next.commands.len() <= ENTRY_BYTES;
-            // A step of the leader may bring a thousand wills.
+            // One step of a leader command may fire a thousand wills.
             let is_second_step = next.from.is_none() && steps > 0;
             if !packed.is_empty() && (!fits || is_second_step) {
                 break;

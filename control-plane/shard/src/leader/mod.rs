@@ -1,11 +1,15 @@
-//! What the leader does with what broker nodes say, and with what the log comes to, as a plain value.
+//! The leader's sans-IO state machine, which handles input from broker nodes and the effects of applied
+//! entries.
 //!
 //! ```text
-//!  broker nodes ── commands ──▶ Inbox ──▶ Entry ──▶ log ──▶ effects ──▶ Desk ──▶ answers, messages, interest ──▶ broker nodes
+//!  broker nodes ── commands ──▶ Inbox ──▶ Entry ──▶ log
+//!       ▲                                            │
+//!       └── responses, messages, interest ◀── Desk ◀─┘ effects
 //! ```
 //!
-//! Commands are packed as they came, without being read. While an entry is under way, and for some milliseconds after it has begun, the
-//! next one fills: each costs the replicas as much as many commands.
+//! Commands are packed as received, without being decoded. The next entry fills while the previous one is in
+//! flight, and for a few milliseconds after its submission, because an entry costs the replicas as much as
+//! many commands.
 
 mod handovers;
 mod inbox;
@@ -26,59 +30,62 @@ use handovers::Handovers;
 use inbox::Inbox;
 use stream::Stream;
 
-/// A process counts as lost that has no stream for so long, and no lease: its clients are away then, and their wills are due.
+/// A process is lost once it has had no stream for this long and holds no lease. Its clients are then
+/// offline, and their wills are due.
 const LOST_AFTER: Duration = Duration::from_secs(7);
-/// The same where another process of its node is served. That one's stream may have come late, and then this one opens its own again.
+/// The timeout instead of [`LOST_AFTER`] when another process of the same node has a stream. That stream may
+/// have opened late, in which case the displaced process reopens its own.
 const REPLACED_AFTER: Duration = Duration::from_secs(1);
 
-/// What the driver is to do.
+/// An action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Read every filter that kept sessions use, and hand them to [`Desk::announce`], for this node.
+    /// Read every filter that persistent sessions use, and pass them to [`Desk::announce`] for this node.
     Announce(u64),
-    /// Ask a quorum whether this replica leads, then call [`Desk::proved`].
+    /// Confirm leadership with a quorum, then call [`Desk::proved`].
     Prove,
 }
 
-/// The leader's side of the streams of all broker nodes. It is made when a replica begins to lead, and dropped when it does not any
-/// more: broker nodes say again what was not answered.
+/// The leader's side of the streams of all broker nodes. It is created when a replica becomes leader, and
+/// dropped when the replica steps down. Broker nodes then resend their unanswered commands.
 ///
 /// # Contract
 ///
-/// `handle_*` and the like take what happened, at a time that never goes back. Then the driver drains:
-/// [`next_entry`](Desk::next_entry) until `None`, each to be submitted in order; [`poll`](Desk::poll) until `None`;
-/// [`take_frame`](Desk::take_frame) for each node that has room. [`next_timeout`](Desk::next_timeout) says when
-/// [`handle_timeout`](Desk::handle_timeout) is due.
+/// `handle_*` and similar methods take an event and a monotonic time. The driver then drains the outputs: it
+/// calls [`next_entry`](Desk::next_entry) until `None` and submits the entries in order, calls
+/// [`poll`](Desk::poll) until `None`, and calls [`take_frame`](Desk::take_frame) for each node that has room.
+/// [`next_timeout`](Desk::next_timeout) returns when to call [`handle_timeout`](Desk::handle_timeout).
 #[derive(Debug)]
 pub struct Desk {
     now: Moment,
     leases: Leases,
     inbox: Inbox,
-    /// By the number of the node: it has one process that counts.
+    /// Keyed by node number. Each node has one current process.
     streams: BTreeMap<u64, Stream>,
-    /// Nodes with connected sessions that wait by a filter.
+    /// For each filter, the nodes with connected sessions that subscribe to it.
     wanted_by: HashMap<Position, Vec<u64>>,
-    /// The entry up to which effects were handled, ...
+    /// The index of the last entry whose effects were handled.
     applied: u64,
-    /// ... and the last one that changed what kept sessions subscribe to.
+    /// The index of the last entry that changed the interest of persistent sessions.
     interest: u64,
-    /// Answers to subscriptions, which leave when every node knows of the filter, with the entry that changed it.
+    /// Subscription responses that are held until every node knows the filter, each with the index of the
+    /// interest change.
     fenced: VecDeque<(u64, Answer)>,
     handovers: Handovers,
-    /// The connection that the command took over whose answer comes next.
+    /// The connection taken over by the command whose response comes next.
     taken_over: Option<(Process, Position)>,
-    /// The pending will that was reported by the command whose answer comes next.
+    /// The pending will reported by the command whose response comes next.
     pending_will: Option<Position>,
-    /// Answers to claims, by claim. Each waits for the decision on a will of the client's previous connection, which then precedes
-    /// everything that the new one publishes.
+    /// Claim responses, keyed by claim. Each is held until the will of the client's previous connection is
+    /// decided, so that the will precedes everything that the new connection publishes.
     behind_wills: BTreeMap<Position, (Position, Answer)>,
-    /// Grants that leave when the state has come as far as the proof.
+    /// Grants that are held until the state has reached the index of their leadership proof.
     granted: Vec<Granted>,
     proving: Option<Batch>,
-    /// When each process was last heard of, if it has no stream.
+    /// When each process without a stream was last heard from.
     silent: BTreeMap<Process, Moment>,
     outputs: VecDeque<Output>,
-    /// The time of the log, ms, when entries were asked for last.
+    /// The log time at the last call to `next_entry`, in ms.
     time: u64,
 }
 
@@ -90,14 +97,15 @@ struct Answer {
     outcome: Outcome,
 }
 
-/// Without a lease a node relies on nothing: no grace follows.
+/// These leases have no grace period: without a lease, a node relies on nothing that it knows.
 fn terms(lease: Duration) -> Terms {
     Terms { lease, grace: StaleGrace::Bounded(Duration::ZERO) }
 }
 
 impl Desk {
-    /// Of a replica that leads in `term`, with the state at `applied`: that has everything that earlier leaders committed, or nodes would
-    /// be told less than they know. A lease is as long as that of credentials.
+    /// Creates the state for the leader of `term`, whose applied index is `applied`. That index must cover
+    /// everything that earlier leaders committed, or nodes would be sent older state than they already have.
+    /// `lease` is the same duration as the credential lease.
     #[must_use]
     pub fn new(now: Moment, term: u64, applied: u64, lease: Duration) -> Desk {
         let mut leases = Leases::new(terms(lease));
@@ -123,20 +131,21 @@ impl Desk {
         }
     }
 
-    /// The broker nodes of the cluster. One that joins later is told of everything before it serves.
+    /// Sets the broker nodes of the cluster. A node that joins later receives the full state before it
+    /// serves.
     pub fn handle_nodes(&mut self, now: Moment, nodes: impl IntoIterator<Item = NodeRow>) {
         self.advance(now);
         self.leases.rows(now, self.applied, nodes);
         self.release();
     }
 
-    /// The setting `lease` has changed.
+    /// Handles a change to the `lease` setting.
     pub fn handle_lease(&mut self, now: Moment, lease: Duration) {
         self.advance(now);
         self.leases.set_terms(now, self.applied, terms(lease));
     }
 
-    /// A process of a broker node has opened its stream. An earlier stream of that node has ended.
+    /// Handles a new stream from a broker process, and closes any earlier stream of its node.
     pub fn open(&mut self, now: Moment, process: Process) {
         self.advance(now);
         self.close(now, process.node);
@@ -146,7 +155,7 @@ impl Desk {
         self.outputs.push_back(Output::Announce(process.node));
     }
 
-    /// The stream of a node has ended.
+    /// Handles the end of a node's stream.
     pub fn close(&mut self, now: Moment, node: u64) {
         self.advance(now);
         let Some(stream) = self.streams.remove(&node) else { return };
@@ -161,16 +170,16 @@ impl Desk {
         });
     }
 
-    /// The process whose stream a node has.
+    /// Returns the process that owns a node's stream.
     #[must_use]
     pub fn process(&self, node: u64) -> Option<Process> {
         self.streams.get(&node).map(|stream| stream.process)
     }
 
-    /// A frame of a node's stream.
+    /// Handles a frame from a node's stream.
     ///
     /// # Errors
-    /// It is no frame: the stream is to be ended.
+    /// Fails if the frame is malformed. The caller must then close the stream.
     pub fn handle_frame(
         &mut self,
         now: Moment,
@@ -228,7 +237,7 @@ impl Desk {
 
     fn renew(&mut self, process: Process, sequence: u64) {
         let incarnation = IncarnationId(process.incarnation);
-        // One that is refused asks again.
+        // If the renewal is rejected, the node retries.
         let _ = self.leases.renew(self.now, Renewal { node: process.node, incarnation, sequence });
         self.prove();
     }
@@ -242,7 +251,7 @@ impl Desk {
         }
     }
 
-    /// What a quorum said to [`Output::Prove`]; `None` if it did not answer.
+    /// Handles the result of [`Output::Prove`]. `proof` is `None` if no quorum responded.
     pub fn proved(&mut self, now: Moment, proof: Option<Proof>) {
         self.advance(now);
         if let Some(batch) = self.proving.take() {
@@ -255,7 +264,8 @@ impl Desk {
         self.prove();
     }
 
-    /// A grant follows everything that was committed when the leadership was proven. A process whose stream has ended since asks again.
+    /// Sends each grant after everything that was committed when leadership was confirmed. A process whose
+    /// stream has since ended must request a lease again.
     fn grant(&mut self) {
         let (applied, streams) = (self.applied, &self.streams);
         let is_heard = |renewal: &Renewal| {
@@ -269,14 +279,15 @@ impl Desk {
         self.granted = later;
         for Granted { renewal, lease, .. } in due {
             let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
-            // The node answers this one: a process that is granted many leases and acknowledges nothing is refused more.
+            // Prompt an acknowledgement: a process that is granted many leases without acknowledging anything
+            // is denied further ones.
             self.send(renewal.node, &Down::Announced(applied));
             let grant = Down::Grant { sequence: renewal.sequence, lease_ms, time: self.time };
             self.send(renewal.node, &grant);
         }
     }
 
-    /// Filters that kept sessions use, as they stand at the entry `index`. With the last part `is_last`.
+    /// Sends a node the filters of persistent sessions as of entry `index`. Set `is_last` for the final part.
     pub fn announce<'a>(
         &mut self,
         node: u64,
@@ -295,12 +306,14 @@ impl Desk {
         }
     }
 
-    /// Where connections were claimed that a node has, before the last [part](Desk::announce).
+    /// Sends a node the claims of the connections that it holds. Call before the final
+    /// [part](Desk::announce).
     pub fn announce_claims(&mut self, node: u64, claims: Vec<Position>) {
         self.send(node, &Down::Held(claims));
     }
 
-    /// Shared subscriptions with members whose sessions are kept, before the last [part](Desk::announce).
+    /// Sends a node the shared subscriptions with persistent members. Call before the final
+    /// [part](Desk::announce).
     pub fn announce_groups<'a>(
         &mut self,
         node: u64,
@@ -312,7 +325,7 @@ impl Desk {
         }
     }
 
-    /// An entry was applied, with these effects. Every entry comes here, in order.
+    /// Handles the effects of an applied entry. Must be called for every entry, in order.
     pub fn handle_applied(&mut self, now: Moment, index: u64, effects: &[Effect]) {
         self.advance(now);
         for effect in effects {
@@ -377,7 +390,7 @@ impl Desk {
         }
     }
 
-    /// Gives the answers that waited for these wills.
+    /// Sends the responses that were held for these wills.
     fn release_behind(&mut self, wills: &[Position]) {
         let released = self.behind_wills.extract_if(.., |_, (will, _)| wills.contains(will));
         for (_, (_, answer)) in released.collect::<Vec<_>>() {
@@ -385,7 +398,7 @@ impl Desk {
         }
     }
 
-    /// Has a node publish a will, which reaches all others.
+    /// Asks one node to publish a will. From there, it reaches all other nodes.
     fn speak(&mut self, tenant: &str, position: Position, message: &[u8]) {
         if let Some(stream) = self.streams.values_mut().next() {
             stream.send(&Down::Will { tenant, position, message });
@@ -393,8 +406,8 @@ impl Desk {
         }
     }
 
-    /// Wills that nobody says to have published, in order: all up to a position. Who was to publish those that were due before a time, in Unix
-    /// time, may be gone.
+    /// Handles unconfirmed wills. `wills` must list all of them up to `until`, in order. Those that were due
+    /// before the Unix time `before` are reassigned if the node that was to publish them is gone.
     pub fn handle_unspoken(&mut self, now: Moment, wills: &[Unspoken], until: Position, before: u64) {
         self.advance(now);
         let is_open =
@@ -412,7 +425,7 @@ impl Desk {
         self.streams.values_mut().for_each(|stream| stream.notify(index, item));
     }
 
-    /// Once to each node, whatever number of its sessions want it.
+    /// Sends a message once to each node, however many of its sessions subscribe to it.
     fn deliver(&mut self, filters: &[Position], item: &Down<'_>) {
         let mut nodes: Vec<u64> =
             filters.iter().filter_map(|filter| self.wanted_by.get(filter)).flatten().copied().collect();
@@ -452,8 +465,8 @@ impl Desk {
         self.send(answer.to.node, &Down::Answer { number, position, outcome });
     }
 
-    /// Gives the answers whose filters every node knows, or cannot be relying on what it knew before; and those that have waited for
-    /// another node for long enough.
+    /// Sends the handover responses that have timed out. Also sends each subscription response once every
+    /// node either knows the filter or can no longer rely on its earlier state.
     fn release(&mut self) {
         while let Some(answer) = self.handovers.next_late(self.now) {
             self.give(&answer);
@@ -474,7 +487,8 @@ impl Desk {
         }
     }
 
-    /// Processes that hold connections, as [`processes`](crate::query::processes) has them. Those that are gone lose them.
+    /// Checks the processes that hold connections, as returned by [`processes`](crate::query::processes).
+    /// Those that are lost give up their connections.
     pub fn handle_holders(&mut self, now: Moment, holders: impl IntoIterator<Item = Process>) {
         self.advance(now);
         for holder in holders {
@@ -482,7 +496,7 @@ impl Desk {
             if served == Some(holder) {
                 continue;
             }
-            // One that an earlier leader served is silent from now on, as far as this one knows.
+            // A process that an earlier leader served counts as silent from now.
             let since = *self.silent.entry(holder).or_insert(now);
             let is_leased = || self.leases.waits_for_one(now, u64::MAX, &mut vec![holder.node]).is_some();
             let is_lost = match served {
@@ -496,46 +510,49 @@ impl Desk {
         }
     }
 
-    /// Has the log do something of its own accord: for example [`Command::Tick`] or [`Command::DecideWills`].
+    /// Enqueues one of the leader's own commands, such as [`Command::Tick`] or [`Command::DecideWills`].
     pub fn command(&mut self, command: &Command<'_>) {
         self.inbox.push_own(command);
     }
 
-    /// The next entry, to be submitted behind those before it. `time` is Unix time in milliseconds.
+    /// Returns the next entry, which must be submitted after the earlier ones. `time` is Unix time in
+    /// milliseconds.
     pub fn next_entry(&mut self, time: u64, limits: Limits) -> Option<Vec<u8>> {
         self.time = time;
         self.inbox.next_entry(self.now, time, limits)
     }
 
-    /// It is known what became of an entry: there may be room for the next one.
+    /// Records that the outcome of an entry is known, which may make room for the next one.
     pub fn handle_landed(&mut self) {
         self.inbox.landed();
     }
 
-    /// Bytes of commands that wait for an entry. Beyond some megabytes streams are not to be read.
+    /// The total size of the queued commands, in bytes. Beyond a few megabytes, the driver should stop
+    /// reading from streams.
     #[must_use]
     pub fn backlog(&self) -> usize {
         self.inbox.bytes()
     }
 
-    /// Commands of the leader's own that are not done. Each may take many entries: a few at a time leave room for broker nodes.
+    /// The number of the leader's own commands that are unfinished. Each may take many entries, so run only a
+    /// few at a time to leave room for broker nodes.
     #[must_use]
     pub fn chores(&self) -> usize {
         self.inbox.chores()
     }
 
-    /// What the driver is to do.
+    /// Returns the next action for the driver.
     pub fn poll(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// What a node is to be sent next.
+    /// Returns the next frame to send to a node.
     pub fn take_frame(&mut self, node: u64) -> Option<Vec<u8>> {
         let applied = self.applied;
         self.streams.get_mut(&node)?.take_frame(applied)
     }
 
-    /// Nodes for which [`take_frame`](Desk::take_frame) has something.
+    /// Returns the nodes for which [`take_frame`](Desk::take_frame) has a frame.
     pub fn ready(&self) -> impl Iterator<Item = u64> + '_ {
         self.streams.iter().filter(|(_, stream)| stream.has_frame()).map(|(node, _)| *node)
     }
@@ -548,7 +565,7 @@ impl Desk {
         [fence, self.handovers.next_timeout(), self.inbox.next_timeout()].into_iter().flatten().min()
     }
 
-    /// Time has passed.
+    /// Advances the time, and sends the responses that are due.
     pub fn handle_timeout(&mut self, now: Moment) {
         self.advance(now);
         self.release();

@@ -1,24 +1,25 @@
-//! What one broker node is still to be told.
+//! The leader's send buffer for one broker node.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::wire::{self, Down, FRAME_BYTES};
 use crate::{Position, Process};
 
-/// Bytes that may wait for a node before messages are left out: it reads those when it has caught up.
+/// The backlog in bytes beyond which messages for a node are skipped. The node reads them once it has caught
+/// up.
 const BACKLOG_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Stream {
     pub(super) process: Process,
-    /// Each of whole items.
+    /// Each frame holds whole items.
     frames: VecDeque<Vec<u8>>,
     bytes: usize,
-    /// Changes of what kept sessions want, each with its entry, until everything before them was said.
+    /// Interest changes with their entry indexes, held until the initial announcement is complete.
     unannounced: Option<Vec<(u64, Vec<u8>)>>,
-    /// Messages were left out.
+    /// Whether messages were skipped.
     has_missed: bool,
-    /// Wills that the node was told to publish, as far as it is not known that it has.
+    /// Wills that the node was asked to publish and has not yet confirmed.
     pub(super) wills: BTreeSet<Position>,
 }
 
@@ -49,7 +50,7 @@ impl Stream {
         }
     }
 
-    /// A message, unless the node is too slow for it.
+    /// Sends a message, unless the node has fallen too far behind.
     pub(super) fn deliver(&mut self, item: &Down<'_>) {
         self.has_missed |= self.bytes > BACKLOG_BYTES;
         if !self.has_missed {
@@ -57,7 +58,7 @@ impl Stream {
         }
     }
 
-    /// An entry has changed what kept sessions want.
+    /// Sends an interest change, or holds it until the initial announcement is complete.
     pub(super) fn notify(&mut self, index: u64, item: &Down<'_>) {
         match &mut self.unannounced {
             Some(later) => {
@@ -69,19 +70,19 @@ impl Stream {
         }
     }
 
-    /// Everything was said that an entry has changed.
+    /// Signals that all changes of the entry at `index` have been sent.
     pub(super) fn complete(&mut self, index: u64) {
         if self.is_announced() {
             self.send(&Down::Announced(index));
         }
     }
 
-    /// The node knows everything that kept sessions want.
+    /// Whether the node has been sent the full interest of persistent sessions.
     pub(super) fn is_announced(&self) -> bool {
         self.unannounced.is_none()
     }
 
-    /// Everything was said as it stands at `index`: now what came since.
+    /// Completes the initial announcement as of `index`, and sends the changes made since.
     pub(super) fn announced(&mut self, index: u64) {
         let later = self.unannounced.take().into_iter().flatten().filter(|(of, _)| *of > index);
         let mut last = index;
@@ -96,7 +97,8 @@ impl Stream {
         self.has_missed || !self.frames.is_empty()
     }
 
-    /// The next one. Where messages were left out, and everything else has gone, the node is told from where on it gets all again.
+    /// Returns the next frame. If messages were skipped and the buffer has drained, tells the node the
+    /// position from which delivery resumes.
     pub(super) fn take_frame(&mut self, applied: u64) -> Option<Vec<u8>> {
         if self.frames.is_empty() && std::mem::take(&mut self.has_missed) {
             self.send(&Down::Missed(Position::end_of(applied)));

@@ -1,4 +1,4 @@
-//! What administrators see of kept sessions.
+//! Administrative queries on persistent sessions.
 
 use bytes::Bytes;
 use revoq_message::SubscriptionTerms;
@@ -12,56 +12,56 @@ use crate::keys;
 use crate::records::{MessageRow, ProgressRow, SessionRow, SubscriptionRow};
 use crate::{Position, Process};
 
-/// Sessions that are looked at together in a search.
+/// The number of sessions that a search reads at a time.
 const PAGE: usize = 1000;
 
-/// A session that outlives the connections of its client.
+/// A persistent session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kept {
     /// Its number.
     pub number: Position,
-    /// Who has its client's connection; `None`: the client is away.
+    /// The process that holds the connection, or `None` if the client is offline.
     pub holder: Option<Process>,
-    /// While the client is away: since when, in ms.
+    /// When the client went offline, in ms.
     pub away: Option<u64>,
-    /// When it ends while its client is away, in ms; `None`: never, or not before the connection.
+    /// When the offline session expires, in ms. `None` if it never expires or the client is connected.
     pub ends: Option<u64>,
-    /// Of the credentials that the client showed last.
+    /// The credentials with which the client last authenticated.
     pub fingerprints: Vec<Fingerprint>,
 }
 
-/// What a kept session subscribes to.
+/// A subscription of a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscribed {
     /// The topic filter.
     pub filter: String,
     /// The QoS that was granted.
     pub qos: u8,
-    /// The client calls it otherwise.
+    /// Whether the client knows the filter by another name, through a topic map.
     pub is_mapped: bool,
 }
 
-/// What waits for a session.
+/// A summary of the messages queued for a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// How many messages, ...
+    /// The number of messages.
     pub messages: u64,
-    /// ... and their bytes.
+    /// Their total size, in bytes.
     pub bytes: u64,
     /// When a broker node received the oldest of them, in ms.
     pub oldest: Option<u64>,
-    /// There are more, which were not counted.
+    /// Whether there are more messages than were counted.
     pub has_more: bool,
 }
 
-/// The devices of a tenant, in order, that have a session with a client identifier, at most `limit`. That of clients that showed
-/// nothing is empty.
+/// Returns, in order, up to `limit` devices of a tenant that have a session with the client ID `id`.
+/// Anonymous clients have an empty device name.
 ///
-/// The search begins behind the device `after`, and looks at `looks` sessions or some more, which it takes off. If it does not come to
-/// the end, it says behind which device it goes on.
+/// The search starts after the device `after`. It examines `looks` sessions or slightly more, and subtracts
+/// them from `looks`. If it stops early, it also returns the device after which to continue.
 ///
 /// # Errors
-/// A row that cannot be read; so with all that follow.
+/// Fails if a row cannot be read, as do the functions below.
 pub fn devices_with(
     reader: &dyn Reader,
     tenant: &str,
@@ -89,7 +89,7 @@ pub fn devices_with(
             last = Some((device, other));
         }
         let Some((device, other)) = last.filter(|_| rows.len() == PAGE) else { return Ok((found, None)) };
-        // The other sessions of this device are passed over.
+        // Skip the remaining sessions of this device.
         if other < id && reader.get(&keys::session(&Client { tenant, device, id }))?.is_some() {
             found.push(device.to_owned());
         }
@@ -100,7 +100,7 @@ pub fn devices_with(
     }
 }
 
-/// The session of a client, if it is kept.
+/// Returns a client's session, if it is persistent.
 pub fn kept(reader: &dyn Reader, client: &Client<'_>) -> Result<Option<Kept>, ReadError> {
     let row = row::<SessionRow>(reader, &keys::session(client))?.filter(|row| row.expiry_s > 0);
     Ok(row.map(|SessionRow { number, holder, away, ends, fingerprints, .. }| Kept {
@@ -112,7 +112,7 @@ pub fn kept(reader: &dyn Reader, client: &Client<'_>) -> Result<Option<Kept>, Re
     }))
 }
 
-/// What a kept session subscribes to.
+/// Returns the subscriptions of a persistent session.
 pub fn subscribed(
     reader: &dyn Reader,
     tenant: &str,
@@ -122,7 +122,7 @@ pub fn subscribed(
     let (skip, mut subscribed) = (below.len(), Vec::new());
     each_below(reader, below, |key, bytes| {
         let SubscriptionRow { terms, .. } = decode_row(key, bytes)?;
-        // A later release may say more in them.
+        // A later release may extend the terms.
         let terms = SubscriptionTerms::decode(&mut Bytes::from(terms));
         let (qos, is_mapped) = terms.map_or((0, false), |terms| (terms.options.qos as u8, terms.is_mapped));
         let filter = String::from_utf8_lossy(&key[skip..]).into_owned();
@@ -132,7 +132,7 @@ pub fn subscribed(
     Ok(subscribed)
 }
 
-/// Shows the sessions of clients that are away and used a credential, by tenant and number.
+/// Calls `each` with the tenant and number of every offline session that used a credential.
 pub fn away_with(
     reader: &dyn Reader,
     fingerprint: &Fingerprint,
@@ -149,7 +149,7 @@ pub fn away_with(
     })
 }
 
-/// Shows the sessions of a tenant whose clients are away, with their numbers.
+/// Calls `each` with the client and number of every offline session of a tenant.
 pub fn away_in(
     reader: &dyn Reader,
     tenant: &str,
@@ -164,12 +164,13 @@ pub fn away_in(
     })
 }
 
-/// How many messages wait for a kept session.
+/// Returns the number of messages queued for a persistent session.
 pub fn waiting(reader: &dyn Reader, tenant: &str, session: Position) -> Result<u64, ReadError> {
     Ok(positions(reader, (tenant, session), usize::MAX)?.0.len() as u64)
 }
 
-/// What waits for a kept session. So many messages are counted, and so many bytes, or a few more.
+/// Summarizes the messages queued for a persistent session. Counting stops at, or slightly beyond,
+/// `messages_max` or `bytes_max`.
 pub fn backlog(
     reader: &dyn Reader,
     (tenant, session): (&str, Position),
@@ -183,7 +184,7 @@ pub fn backlog(
             break;
         }
         let key = keys::message(tenant, position);
-        // Its queues and it go together.
+        // A message is deleted together with its queue entries.
         let Some(row) = reader.get(&key)? else { continue };
         let MessageRow { message, .. } = decode_row(&key, &row)?;
         backlog.messages += 1;
@@ -193,7 +194,8 @@ pub fn backlog(
     Ok(backlog)
 }
 
-/// Where the messages stand that wait for a session, in order, and whether there are more. The oldest is always there.
+/// Returns the positions of a session's queued messages in order, and whether there are more. The oldest is
+/// always included.
 fn positions(
     reader: &dyn Reader,
     (tenant, session): (&str, Position),

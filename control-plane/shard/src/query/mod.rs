@@ -1,4 +1,4 @@
-//! Reads over the rows, at any replica. All are of one consistent state: that of the reader.
+//! Read-only queries, which any replica can serve. Each sees the reader's single consistent state.
 
 mod kept;
 mod pages;
@@ -22,44 +22,44 @@ pub use retained::{Content, Retained, retained};
 pub use upkeep::{Unspoken, claims, credentials, is_due, is_enabled, lingering, processes, unspoken};
 pub use wills::{PendingWill, pending_wills};
 
-/// A session as it is stored.
+/// A stored session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
     /// Its number.
     pub number: Position,
-    /// Where it was claimed last.
+    /// The position of the latest claim.
     pub claim: Position,
-    /// Who has its client's connection; `None`: the client is away.
+    /// The process that holds the connection, or `None` if the client is offline.
     pub holder: Option<Process>,
-    /// When it ends while its client is away, in ms; `None`: never, or not before the connection.
+    /// When the offline session expires, in ms. `None` if it never expires or the client is connected.
     pub ends: Option<u64>,
-    /// Data streams that it ever had.
+    /// The number of data streams that the session has ever opened.
     pub streams_opened: u32,
 }
 
-/// What a kept session needs to go on.
+/// The state needed to resume a persistent session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Resumed {
     /// Its subscriptions.
     pub subscriptions: Vec<Subscription>,
-    /// Identifiers of QoS 2 under which the client has published, and for which PUBREL did not come.
+    /// The packet identifiers of the client's QoS 2 publishes that await PUBREL.
     pub received: Vec<u16>,
-    /// Messages on their way to its client.
+    /// Messages in flight to the client.
     pub exchanges: Vec<Exchange>,
-    /// Everything up to here is done with.
+    /// All messages up to this position are finished.
     pub floor: Position,
 }
 
-/// A subscription of a kept session.
+/// A subscription of a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscription {
     /// The topic filter.
     pub filter: String,
     /// The number of its queue, if it has one.
     pub number: Option<Position>,
-    /// Options and identifier, in the wire form of `revoq-message`.
+    /// The subscription options and identifier, in the `revoq-message` wire format.
     pub terms: Vec<u8>,
-    /// Retained messages behind this topic are still to be read for it; empty: all of them.
+    /// Retained messages after this topic have yet to be read for the subscription. Empty means all of them.
     pub reads_after: Option<String>,
 }
 
@@ -67,7 +67,7 @@ fn row<T: for<'b> minicbor::Decode<'b, ()>>(reader: &dyn Reader, key: &[u8]) -> 
     reader.get(key)?.map(|bytes| decode_row(key, &bytes)).transpose()
 }
 
-/// The rows below a prefix, a page at a time, until `each` says no.
+/// Calls `each` for the rows with a prefix, reading a page at a time, until it returns `false`.
 fn each_below(
     reader: &dyn Reader,
     below: Vec<u8>,
@@ -89,10 +89,10 @@ fn each_below(
     }
 }
 
-/// The session of a client.
+/// Returns the session of a client.
 ///
 /// # Errors
-/// A row that cannot be read; so with all that follow.
+/// Fails if a row cannot be read, as do the functions below.
 pub fn session(reader: &dyn Reader, client: &Client<'_>) -> Result<Option<Stored>, ReadError> {
     let row = row::<SessionRow>(reader, &keys::session(client))?;
     Ok(row.map(|SessionRow { number, claim, holder, ends, streams_opened, .. }| Stored {
@@ -104,7 +104,7 @@ pub fn session(reader: &dyn Reader, client: &Client<'_>) -> Result<Option<Stored
     }))
 }
 
-/// What a session needs to go on where it is claimed.
+/// Returns the state that the claiming node needs to resume a session.
 pub fn resumed(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Resumed, ReadError> {
     let mut resumed = Resumed::default();
     let below = keys::subscriptions(tenant, session);
@@ -126,12 +126,12 @@ pub fn resumed(reader: &dyn Reader, tenant: &str, session: Position) -> Result<R
     Ok(resumed)
 }
 
-/// What a tenant has.
+/// Returns the usage counters of a tenant.
 pub fn sums(reader: &dyn Reader, tenant: &str) -> Result<Sums, ReadError> {
     Ok(row(reader, &keys::sums(tenant))?.unwrap_or_default())
 }
 
-/// Shows every filter to which kept sessions of a tenant subscribe, until `each` says no.
+/// Calls `each` for every filter that a tenant's persistent sessions subscribe to, until it returns `false`.
 pub fn filters(
     reader: &dyn Reader,
     tenant: &str,
@@ -146,18 +146,19 @@ pub fn filters(
     })
 }
 
-/// A shared subscription with members whose sessions are kept.
+/// A shared subscription with persistent members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedSubscription {
     /// The whole topic filter.
     pub filter: String,
-    /// Its members, ...
+    /// The number of persistent members.
     pub members: u32,
-    /// ... and how many of them are connected.
+    /// The number of those members that are connected.
     pub present: u32,
 }
 
-/// Shows every shared subscription of a tenant with members whose sessions are kept, until `each` says no.
+/// Calls `each` for every shared subscription of a tenant that has persistent members, until it returns
+/// `false`.
 pub fn shared_subscriptions(
     reader: &dyn Reader,
     tenant: &str,
@@ -169,10 +170,10 @@ pub fn shared_subscriptions(
     })
 }
 
-/// Every tenant that has anything.
+/// Returns every tenant that has stored rows.
 pub fn tenants(reader: &dyn Reader) -> Result<Vec<String>, ReadError> {
     let mut tenants = Vec::new();
-    // Behind the rows that belong to no tenant.
+    // Start after the rows that belong to no tenant.
     let mut from = vec![1];
     while let Some((key, _)) = reader.scan(&from, &[u8::MAX], 1)?.first() {
         let tenant = keys::tenant(key)?;

@@ -1,4 +1,4 @@
-//! What waits for a kept session, in order.
+//! Reads the queued messages of a persistent session in order.
 
 use std::collections::BTreeMap;
 
@@ -9,35 +9,35 @@ use crate::Position;
 use crate::keys;
 use crate::records::{MessageRow, ProgressRow, SubscriptionRow};
 
-/// Messages for a session.
+/// A page of queued messages for a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    /// In the order of their positions.
+    /// The messages, ordered by position.
     pub messages: Vec<Waiting>,
-    /// Everything for the session up to here is in this page, or was before it.
+    /// All of the session's messages up to this position are in this page or precede it.
     pub until: Position,
 }
 
-/// A message that waits for a session.
+/// A message queued for a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waiting {
-    /// Where it stands.
+    /// The position of the message in the log.
     pub position: Position,
-    /// The kept session that published it, or [`Position::START`].
+    /// The persistent session that published it, or [`Position::START`].
     pub publisher: Position,
     /// The filters of this session that match it.
     pub filters: Vec<Position>,
-    /// In the wire form of `revoq-message`.
+    /// The message, in the `revoq-message` wire format.
     pub message: Vec<u8>,
-    /// It was retained when the session subscribed.
+    /// Whether it is a retained message that was queued when the session subscribed.
     pub is_retained: bool,
 }
 
-/// The next messages for a session after a position, so many and so many bytes at most, but one at least. `applied` is the index
-/// at which the reader stands.
+/// Returns a session's next messages after a position, within `messages_max` and `bytes_max`. The limits
+/// always allow one message. `applied` is the reader's applied index.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn page(
     reader: &dyn Reader,
     (tenant, session): (&str, Position),
@@ -57,7 +57,7 @@ pub fn page(
             continue;
         }
         let key = keys::message(tenant, position);
-        // Its queues and it go together.
+        // A message is deleted together with its queue entries.
         let Some(row) = reader.get(&key)? else { continue };
         let MessageRow { publisher, message, retained_for, .. } = decode_row(&key, &row)?;
         bytes += message.len();
@@ -71,10 +71,11 @@ pub fn page(
     Ok(Page { messages, until })
 }
 
-/// A message that waits, by its position, with all filters that match it. `None`: nobody needs it any more.
+/// Returns the queued message at a position with all filters that match it, or `None` if no session needs it
+/// any more.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn message(reader: &dyn Reader, tenant: &str, position: Position) -> Result<Option<Waiting>, ReadError> {
     let key = keys::message(tenant, position);
     let Some(row) = reader.get(&key)? else { return Ok(None) };
@@ -87,7 +88,7 @@ pub fn message(reader: &dyn Reader, tenant: &str, position: Position) -> Result<
     Ok(Some(Waiting { position, publisher, filters, message, is_retained }))
 }
 
-/// Where the messages of a filter's queue stand behind a position, so many at most.
+/// Returns up to `limit` positions from a filter's queue, starting after `after`.
 pub(super) fn queue(
     reader: &dyn Reader,
     (tenant, filter): (&str, Position),
@@ -101,7 +102,7 @@ pub(super) fn queue(
 
 type Merged = BTreeMap<Position, Vec<Position>>;
 
-/// The queues of all filters of a session as one, up to the position for which that is complete.
+/// Merges the queues of a session's filters, up to the position at which the result is still complete.
 fn merged(
     reader: &dyn Reader,
     (tenant, session): (&str, Position),

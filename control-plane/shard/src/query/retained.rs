@@ -1,4 +1,4 @@
-//! What is retained of the topics that a filter matches.
+//! Finds the retained messages that match a filter.
 
 use bytes::Bytes;
 use revoq_message::{Epoch, Message};
@@ -9,21 +9,21 @@ use crate::Position;
 use crate::keys;
 use crate::records::RetainedRow;
 
-/// Rows that are looked at, for each message that a page may have, before it ends early.
+/// A page ends early after scanning this many rows for each message that it may hold.
 const LOOK_FACTOR: usize = 16;
 
-/// The last message of a topic that was published with RETAIN.
+/// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retained {
-    /// Where it stands in the log.
+    /// The position of the message in the log.
     pub position: Position,
     /// Its topic.
     pub topic: Topic,
-    /// In the wire form of `revoq-message`.
+    /// The message, in the `revoq-message` wire format.
     pub message: Vec<u8>,
 }
 
-/// What there is in a message beside its topic.
+/// The contents of a message, apart from its topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
     /// When a broker node received it from its publisher, in ms.
@@ -35,10 +35,10 @@ pub struct Content {
 }
 
 impl Retained {
-    /// What there is in the message.
+    /// Decodes the contents of the message.
     ///
     /// # Errors
-    /// It is in no wire form that this release knows.
+    /// Fails if this release does not know the message's wire format.
     pub fn content(&self) -> Result<Content, ReadError> {
         let message = Message::decode(&mut Bytes::copy_from_slice(&self.message), Epoch(0));
         let message = message.map_err(|error| ReadError(format!("a retained message: {error}")))?;
@@ -47,17 +47,18 @@ impl Retained {
     }
 }
 
-/// When a broker node received a message, in ms. In the wire form that stands behind the version and the flags.
+/// Returns when a broker node received a message, in ms. In the wire format, this time follows the version
+/// and the flags.
 pub(super) fn received(message: &[u8]) -> u64 {
     let time = message.get(2..).and_then(|rest| rest.first_chunk());
     time.map_or(0, |time| u64::from_be_bytes(*time))
 }
 
-/// The retained messages of the topics that a filter matches, after one topic, at most `limit`, and the topic after which the next
-/// page begins; `None`: this was the last one.
+/// Returns up to `limit` retained messages that match a filter, starting after the topic `after`. Also
+/// returns the topic after which the next page starts, or `None` if this is the last page.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn retained(
     reader: &dyn Reader,
     tenant: &str,
@@ -99,7 +100,7 @@ pub fn retained(
     Ok((found, last))
 }
 
-/// The keys among which all topics are that a filter matches.
+/// Returns a key range that contains every topic that the filter matches.
 fn range(tenant: &str, filter: &TopicFilter) -> (Vec<u8>, Vec<u8>) {
     let names = keys::retained(tenant, &names(filter));
     if filter.has_wildcard() {
@@ -109,9 +110,10 @@ fn range(tenant: &str, filter: &TopicFilter) -> (Vec<u8>, Vec<u8>) {
     (names, to)
 }
 
-/// Where topics may be again that a filter matches, behind one that it does not match. Levels end with a zero byte.
+/// Returns the next key that could match the filter, after a topic that does not. Levels are separated by
+/// zero bytes.
 fn next(filter: &TopicFilter, topic: &[u8]) -> Vec<u8> {
-    // What is behind everything below these levels, which end without a zero byte.
+    // The first key after all subtopics of `levels`, which has no trailing zero byte.
     let behind = |levels: &[u8]| [levels, &[1]].concat();
     let mut start = 0;
     for level in filter.levels() {
@@ -122,19 +124,19 @@ fn next(filter: &TopicFilter, topic: &[u8]) -> Vec<u8> {
             Level::Name(wanted) if name > wanted => {
                 return if start == 0 { vec![u8::MAX] } else { behind(&topic[..start - 1]) };
             }
-            // Hidden from wildcards.
+            // Topics that start with `$` are hidden from a leading wildcard.
             Level::Single | Level::Multi if start == 0 && name.starts_with(b"$") => return vec![b'$' + 1],
             _ => start += name.len() + 1,
         }
     }
     match topic.get(..start.saturating_sub(1)) {
         Some(levels) if start <= topic.len() => behind(levels),
-        // It has fewer levels than the filter.
+        // The topic has fewer levels than the filter.
         _ => [topic, &[0]].concat(),
     }
 }
 
-/// The levels before the first wildcard: with them every topic begins that the filter matches.
+/// Returns the levels before the first wildcard, which are a prefix of every matching topic.
 fn names(filter: &TopicFilter) -> Vec<u8> {
     let mut names = Vec::new();
     let mut levels = filter.levels().peekable();

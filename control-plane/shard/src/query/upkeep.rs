@@ -1,4 +1,4 @@
-//! What the leader looks after.
+//! Queries for the leader's maintenance tasks.
 
 use revoq_rows::{ReadError, Reader, prefix};
 
@@ -7,10 +7,10 @@ use crate::keys;
 use crate::records::{FilterRow, ProgressRow, SpokenRow};
 use crate::{Fingerprint, Position, Process, Rule};
 
-/// Every process that holds a connection.
+/// Returns every process that holds a connection.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn processes(reader: &dyn Reader) -> Result<Vec<Process>, ReadError> {
     let (mut from, to) = prefix(keys::all_held());
     let mut processes = Vec::new();
@@ -21,10 +21,10 @@ pub fn processes(reader: &dyn Reader) -> Result<Vec<Process>, ReadError> {
     Ok(processes)
 }
 
-/// Shows where each connection was claimed that a process has, until `each` says no.
+/// Calls `each` with the claim position of every connection that a process holds, until it returns `false`.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn claims(
     reader: &dyn Reader,
     process: &Process,
@@ -33,23 +33,23 @@ pub fn claims(
     each_below(reader, keys::held(process), |key, claim| Ok(each(revoq_rows::decode_row(key, claim)?)))
 }
 
-/// A will that clients without a kept session have not got.
+/// A will that has not yet reached the clients without a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unspoken {
     /// The name of the tenant.
     pub tenant: String,
-    /// Where it stands.
+    /// The position of the will in the log.
     pub position: Position,
-    /// In the wire form of `revoq-message`.
+    /// The message, in the `revoq-message` wire format.
     pub message: Vec<u8>,
-    /// Since when, ms.
+    /// When the will was published to the log, in ms.
     pub since: u64,
 }
 
-/// The first wills that no broker node says to have published.
+/// Returns the first `limit` wills that no broker node has confirmed publishing.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn unspoken(reader: &dyn Reader, limit: usize) -> Result<Vec<Unspoken>, ReadError> {
     let (from, to) = prefix(keys::all_spoken());
     let unspoken = |(key, row): &(Vec<u8>, Vec<u8>)| {
@@ -60,10 +60,10 @@ pub fn unspoken(reader: &dyn Reader, limit: usize) -> Result<Vec<Unspoken>, Read
     reader.scan(&from, &to, limit)?.iter().map(unspoken).collect()
 }
 
-/// Whether [`Command::Tick`](crate::Command::Tick) has something to do at a time, in ms.
+/// Whether [`Command::Tick`](crate::Command::Tick) has work to do at `time`, in ms.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn is_due(reader: &dyn Reader, time: u64) -> Result<bool, ReadError> {
     let (from, to) = keys::due_before(time.saturating_add(1));
     Ok(!reader.scan(&from, &to, 1)?.is_empty())
@@ -72,15 +72,16 @@ pub fn is_due(reader: &dyn Reader, time: u64) -> Result<bool, ReadError> {
 /// Whether a rule is enabled.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn is_enabled(reader: &dyn Reader, rule: Rule) -> Result<bool, ReadError> {
     Ok(reader.get(&keys::enabled(rule))?.is_some())
 }
 
-/// Shows every credential that sessions use, with the tenant of each such session, until `each` says no.
+/// Calls `each` with the credential and tenant of every use of a credential by a session, until it returns
+/// `false`.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn credentials(
     reader: &dyn Reader,
     mut each: impl FnMut(Fingerprint, &str) -> bool,
@@ -93,11 +94,12 @@ pub fn credentials(
     })
 }
 
-/// Queues of a tenant in which messages linger that nobody needs: the numbers of their filters, and up to which message. A session
-/// that was the only subscriber when a message came takes it out itself.
+/// Returns a tenant's queues that hold messages that no session needs, as the filter number and the position
+/// up to which to sweep. A session that was the sole subscriber when a message arrived removes that message
+/// itself.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn lingering(reader: &dyn Reader, tenant: &str) -> Result<Vec<(Position, Position)>, ReadError> {
     let mut lingering = Vec::new();
     each_below(reader, keys::all_abandoned(tenant), |key, _| {

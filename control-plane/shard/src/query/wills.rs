@@ -12,7 +12,7 @@ use crate::{Position, WILLS_MAX, keys};
 /// A will that has fired, with everything that its authorization depends on.
 #[derive(Debug, Clone)]
 pub struct PendingWill {
-    /// Where it fired.
+    /// The position at which it fired.
     pub position: Position,
     /// The name of the tenant.
     pub tenant: String,
@@ -22,10 +22,11 @@ pub struct PendingWill {
     pub message: Arc<Message>,
 }
 
-/// The first [`WILLS_MAX`] pending wills after a position, in order. Wills that fire later have higher positions.
+/// Returns the first [`WILLS_MAX`] pending wills after a position, in order. Wills that fire later have
+/// higher positions.
 ///
 /// # Errors
-/// A row that cannot be read.
+/// Fails if a row cannot be read.
 pub fn pending_wills(reader: &dyn Reader, after: Position) -> Result<Vec<PendingWill>, ReadError> {
     let from = keys::pending_will(Position(after.0.saturating_add(1)));
     let rows = reader.scan(&from, &keys::pending_will(Position(u64::MAX)), WILLS_MAX)?;
