@@ -1,8 +1,8 @@
 //! The time base of messages that leave or enter this node.
 //!
-//! A message carries the time at which it was received, and expires relative to it. If this node's wall clock were wrong, other
-//! nodes and the message log would discard its messages early, and it would discard theirs. So a wall clock that disagrees with
-//! cluster time is not used.
+//! A message carries the time at which it was received, and expires relative to it. If this node's wall clock
+//! were wrong, other nodes and the message log would discard its messages early, and it would discard theirs.
+//! So a wall clock that disagrees with cluster time is not used.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,13 +13,15 @@ use revoq_message::{Epoch, Message};
 
 use crate::clock::{self, Now};
 
-/// The cluster time at which this machine's monotonic clock was zero; 0 until a replica reports it. Clones share it.
+/// The cluster time at which this machine's monotonic clock was zero, or 0 until a replica reports it. Clones
+/// share the value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterEpoch(Arc<AtomicU64>);
 
 impl ClusterEpoch {
-    /// Cluster time was `time_ms` at some moment between `sent` and `received`; 0: the replica does not know it. The estimate
-    /// moves only as far as this requires, so a delayed response does not disturb it.
+    /// Records that cluster time was `time_ms` at some moment between `sent` and `received`. A `time_ms` of 0
+    /// means that the replica does not know it. The estimate moves only as far as necessary, so a delayed
+    /// response does not disturb it.
     pub(crate) fn observe(&self, sent: Now, received: Now, time_ms: u64) {
         if time_ms > 0 {
             let (earliest, latest) =

@@ -1,7 +1,7 @@
-//! `$SYS`: figures for clients, under the topics that mosquitto uses.
+//! `$SYS` statistics for clients, published under the topics that mosquitto uses.
 //!
-//! A tenant sees figures of its own clients on this node, and nothing else: tenants share nodes, and from a sum each could
-//! tell what the others do. Figures of the whole node are the operator's, in `/metrics`.
+//! A tenant sees statistics only for its own clients on this node. Tenants share nodes, so a total would
+//! reveal the activity of the others. Node-wide statistics are available to the operator in `/metrics`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,19 +15,19 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::{Router, Space};
 use crate::clock;
 
-/// How the topics of figures begin.
+/// The topic prefix for statistics.
 pub(crate) const SYS: &[u8] = b"$SYS/";
 
-/// What the clients of one tenant did on this node since its start.
+/// Statistics for one tenant's clients on this node, since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
-    /// Those that are connected.
+    /// Connected clients.
     pub(crate) clients: AtomicU64,
     /// Messages that clients published.
     pub(crate) received: AtomicU64,
-    /// Messages that were handed to clients, one for each.
+    /// Messages delivered to clients, counted once per recipient.
     pub(crate) sent: AtomicU64,
-    /// Messages that clients did not get because they were too slow.
+    /// Messages dropped because the recipient was too slow.
     pub(crate) dropped: AtomicU64,
 }
 
@@ -37,7 +37,7 @@ impl Figures {
     }
 }
 
-/// Publishes the figures of every tenant that had a client here, each time `interval` has passed.
+/// Publishes statistics every `interval`, for each tenant that has had a client on this node.
 pub(crate) async fn run(router: Arc<Router>, interval: Duration) {
     let start = Instant::now();
     let mut ticks = tokio::time::interval(interval);
@@ -52,7 +52,7 @@ pub(crate) async fn run(router: Arc<Router>, interval: Duration) {
     }
 }
 
-/// Each figure is a retained message: who subscribes gets the last one at once.
+/// Publishes each statistic as a retained message, so a new subscriber gets the latest value immediately.
 fn tell(space: &Space, uptime: Duration) {
     let figures = &space.figures;
     let count = |figure: &AtomicU64| figure.load(Ordering::Relaxed).to_string();

@@ -1,4 +1,5 @@
-//! Messages: from who publishes to who subscribes, also while that client is away, and what is retained.
+//! Message handling: routing from publishers to subscribers, queues for offline clients, and retained
+//! messages.
 
 mod cluster_epoch;
 pub(crate) mod figures;

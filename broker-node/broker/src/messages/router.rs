@@ -1,4 +1,4 @@
-//! The topics of each tenant.
+//! Maps each tenant to its topic space.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use super::taps::Taps;
 use crate::config::Limits;
 use crate::metrics::Metrics;
 
-/// The spaces of all tenants. Whatever is published on this node goes through one of them, and so does each filter that is
-/// added or removed.
+/// The topic spaces of all tenants. Every publish and every subscription change on this node goes through one
+/// of them.
 pub(crate) struct Router {
     spaces: RwLock<HashMap<TenantName, Arc<Space>>>,
-    /// Of all shared subscriptions.
+    /// The strategy for all shared subscriptions.
     strategy: Strategy,
     new_retained: NewStore,
     delivering: Arc<Delivering>,
 }
 
 impl Router {
-    /// Without any tenant yet.
+    /// Creates a router with no tenants.
     pub(crate) fn new(
         limits: &Limits,
         session_config: Arc<revoq_session::Config>,
@@ -39,7 +39,7 @@ impl Router {
         Router { spaces: RwLock::default(), strategy, new_retained, delivering }
     }
 
-    /// The topics of one tenant. There are as many as tenants that had a client.
+    /// Returns a tenant's topic space, creating it if needed. Every tenant that has had a client has one.
     pub(crate) fn space(&self, tenant: &TenantName) -> Arc<Space> {
         if let Some(space) = self.spaces.read().get(tenant) {
             return space.clone();
@@ -50,22 +50,22 @@ impl Router {
         self.spaces.write().entry(tenant.clone()).or_insert_with(new).clone()
     }
 
-    /// Those of all tenants.
+    /// The taps of all tenants.
     pub(crate) fn taps(&self) -> &Arc<Taps> {
         &self.delivering.taps
     }
 
-    /// Bytes of messages that wait for clients that are away.
+    /// The total bytes of messages queued for offline clients.
     pub(crate) fn queued(&self) -> usize {
         self.delivering.queued.load(Ordering::Relaxed)
     }
 
-    /// Of every tenant that had a client.
+    /// Returns the space of every tenant that has had a client.
     pub(crate) fn spaces(&self) -> Vec<Arc<Space>> {
         self.spaces.read().values().cloned().collect()
     }
 
-    /// Retained messages of all tenants, and their bytes.
+    /// Returns the number of retained messages across all tenants, and their size in bytes.
     pub(crate) fn retained(&self) -> (usize, usize) {
         let stores = self.spaces.read();
         stores
@@ -77,7 +77,7 @@ impl Router {
 
 impl Inbound for Router {
     fn receive(&self, publish: Publish, from: &Arc<Peer>) {
-        // Where the tenant never had a client, nobody subscribes.
+        // A tenant that has never had a client here has no subscribers.
         let space = self.spaces.read().get(&publish.tenant).cloned();
         if let Some(space) = space {
             space.receive(&publish, from);

@@ -1,4 +1,4 @@
-//! Streams between two nodes: the one that joined later connects. Both sides serve their end alike.
+//! Streams between two nodes. The node that joined later connects, and both ends then run the same code.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,18 +14,19 @@ use tonic::{Status, Streaming};
 use super::peer::Peer;
 use super::{Ack, Inbound, Mesh};
 
-/// Each node says something at least this often, ...
+/// Each node sends a frame at least this often, as a heartbeat.
 const WORD_INTERVAL: Duration = Duration::from_millis(500);
-/// ... and a stream on which nothing comes for so long is dead.
+/// A stream that receives nothing for this long is considered dead.
 const SILENCE_MAX: Duration = Duration::from_millis(1_800);
-/// What has come is acknowledged within this time, unless somebody waits for it.
+/// The maximum delay before received items are acknowledged. Items that the peer is waiting on are
+/// acknowledged immediately.
 const ACK_DELAY: Duration = Duration::from_millis(20);
 
-/// What this node says on one stream.
+/// The outgoing half of a stream.
 pub(super) struct Outgoing {
     pub(super) peer: Arc<Peer>,
     pub(super) stream: u64,
-    /// Counts what leaves.
+    /// Counts sent frames.
     pub(super) frames: Counter,
 }
 
@@ -39,7 +40,7 @@ impl Stream for Outgoing {
     }
 }
 
-/// Reads a stream to its end.
+/// Reads a stream until it ends.
 pub(super) async fn listen(
     mesh: &Mesh,
     inbound: &dyn Inbound,

@@ -1,4 +1,4 @@
-//! Connections between nodes. Of two, the one with the higher number connects, so that there is one link.
+//! Connections between nodes. The node with the higher id connects, so each pair has a single link.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -34,30 +34,32 @@ use super::{Inbound, Mesh};
 use crate::config::with_port;
 use crate::error::Error;
 
-/// TCP and TLS together. Short, so that a node that can be reached again is reached soon.
+/// Covers both the TCP and TLS handshakes. Short, so that a link recovers soon after the peer becomes
+/// reachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(800);
 const MISSED_AFTER: Duration = Duration::from_secs(1);
-/// Handshakes of nodes that connect at a time. What is beyond waits in the kernel's queue.
+/// The maximum number of concurrent incoming handshakes. Further connections wait in the kernel's backlog.
 const HANDSHAKES_MAX: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Bytes of a frame: the largest message that MQTT permits, because the other node may take larger ones from its clients than this
-/// one does, and what is said of it.
+/// The maximum frame size in bytes: the largest message that MQTT permits, plus metadata. The peer may accept
+/// larger messages from its clients than this node does.
 const FRAME_MAX: usize = PACKET_SIZE_MAX as usize + 1024 * 1024;
-/// A frame that waits must not hold up the next: as much as a second of a fast network.
+/// The HTTP/2 flow control window. About one second of a fast network, so a pending frame does not block the
+/// next.
 const WINDOW: u32 = 16 * 1024 * 1024;
 
-/// See the module.
+/// Opens and accepts links to other nodes.
 pub(crate) struct Gateway {
     links: Arc<Links>,
-    /// The address on which it listens.
+    /// The local listening address.
     listener: SocketAddr,
     advertise: Option<String>,
     workers: Handle,
 }
 
-/// What every link needs.
+/// State shared by all links.
 struct Links {
     mesh: Arc<Mesh>,
     inbound: Arc<dyn Inbound>,
@@ -66,21 +68,22 @@ struct Links {
     stop: CancellationToken,
 }
 
-/// What a gateway is made of.
+/// The dependencies of a [`Gateway`].
 pub(crate) struct Parts {
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) inbound: Arc<dyn Inbound>,
     pub(crate) node: NodeId,
     pub(crate) credentials: Credentials,
-    /// Who may connect.
+    /// Determines which nodes may connect.
     pub(crate) view: Arc<ArcSwap<View>>,
-    /// Where others reach this node; absent: that is to be found out.
+    /// The address at which other nodes reach this one. Detected automatically if `None`.
     pub(crate) advertise: Option<String>,
     pub(crate) stop: CancellationToken,
 }
 
 impl Gateway {
-    /// Serves the nodes that connect to this one. Must be called within the runtime that is to serve all links.
+    /// Starts accepting connections from other nodes. Must be called within the runtime that will serve all
+    /// links.
     pub(crate) fn open(parts: Parts, socket: TcpListener) -> Result<Gateway, Error> {
         let Parts { mesh, inbound, node, credentials, view, advertise, stop } = parts;
         let listener = socket.local_addr().unwrap_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)));
@@ -90,17 +93,17 @@ impl Gateway {
         Ok(Gateway { links, listener, advertise, workers: Handle::current() })
     }
 
-    /// Where other nodes reach this one.
+    /// Returns the address at which other nodes reach this one.
     pub(crate) async fn address(&self, control_plane: &[String]) -> io::Result<String> {
         reached_at(self.advertise.as_deref(), self.listener, control_plane).await
     }
 
-    /// Other nodes without a link, by number.
+    /// Returns the ids of peers that have no link.
     pub(crate) fn missing(&self) -> Vec<u64> {
         self.links.mesh.missing()
     }
 
-    /// Takes over from a view which other nodes there are, and connects to those that this node is to connect to.
+    /// Updates the set of peers from a view, and connects to the new peers that have a lower id.
     pub(crate) fn update(&self, view: &View) {
         let links = &self.links;
         let mut others = view.peers().filter(|peer| peer.node != links.node);
@@ -114,7 +117,7 @@ impl Gateway {
 }
 
 impl Links {
-    /// Connects, and connects anew, until the node is gone.
+    /// Connects to a peer, and keeps reconnecting until it leaves the cluster.
     async fn keep(&self, peer: Arc<Peer>) {
         let (mut pause, mut missed) = (PAUSE_MIN, Missed::default());
         while !peer.gone.is_cancelled() {
@@ -159,7 +162,7 @@ impl Links {
             async move {
                 let socket = TcpStream::connect(address).await?;
                 socket.set_nodelay(true)?;
-                // Nodes know each other by their certificates, whatever they are called.
+                // Nodes identify each other by certificate, so the server name is irrelevant.
                 let name = ServerName::try_from("revoq").map_err(io::Error::other)?;
                 tls.connect(name, socket).await.map(TokioIo::new)
             }
@@ -175,7 +178,7 @@ impl Links {
         })
     }
 
-    /// Serves the nodes that connect to this one.
+    /// Accepts and serves connections from other nodes.
     async fn accept(self: Arc<Links>, listener: TcpListener, tls: TlsAcceptor) {
         let (ready, accepted) = mpsc::channel(HANDSHAKES_MAX);
         let accepting = shake_hands(listener, tls, ready);
@@ -197,8 +200,8 @@ impl Links {
     }
 }
 
-/// Since when there is no link to a node. The log says so once, and only when it lasts: nodes that start hear of each other at
-/// different moments.
+/// Tracks how long a link has been down. An outage is logged once, and only if it persists, because starting
+/// nodes learn of each other at different times.
 #[derive(Default)]
 struct Missed {
     since: Option<Instant>,
@@ -227,8 +230,9 @@ impl Missed {
     }
 }
 
-/// Where other nodes reach a listener: what the operator says, or its own address; where it listens on every address, the one from
-/// which this node reaches the control plane.
+/// Returns the address at which other nodes reach a listener: the advertised address if one is configured,
+/// and otherwise the listener's own. If it listens on all interfaces, uses the local address that routes to
+/// the control plane.
 async fn reached_at(
     advertise: Option<&str>,
     listener: SocketAddr,
@@ -251,7 +255,7 @@ async fn reached_at(
     Err(failed)
 }
 
-/// From which a replica is reached. Nothing is sent: the system only says which way it would go.
+/// Returns the local address that routes to a replica. This is only a route lookup: no packet is sent.
 async fn own_address(replica: &str) -> io::Result<IpAddr> {
     let to =
         tokio::net::lookup_host(replica).await?.next().ok_or_else(|| io::Error::other("no such host"))?;
@@ -261,7 +265,7 @@ async fn own_address(replica: &str) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// Shakes hands with whoever connects.
+/// Accepts connections and performs their TLS handshakes.
 async fn shake_hands(
     listener: TcpListener,
     tls: TlsAcceptor,
@@ -281,10 +285,10 @@ async fn shake_hands(
         };
         let (tls, ready) = (tls.clone(), ready.clone());
         tokio::spawn(async move {
-            // A socket that takes no hint is merely slower.
+            // If this fails, the socket is only slower.
             let _ = socket.set_nodelay(true);
             match timeout(CONNECT_TIMEOUT, tls.accept(socket)).await {
-                // Nobody takes it once the node stops.
+                // The send fails only when the node is shutting down.
                 Ok(Ok(stream)) => _ = ready.send(Ok(stream)).await,
                 Ok(Err(error)) => tracing::debug!(%error, "a handshake with another node failed"),
                 Err(_) => tracing::debug!("a handshake with another node took too long"),
@@ -308,7 +312,7 @@ impl mesh_server::Mesh for Service {
         let certificates = request.peer_certs();
         let leaf = certificates.as_ref().and_then(|chain| chain.first());
         let peer = leaf.and_then(|leaf| links.mesh.known(&Fingerprint::of(leaf)));
-        // The other may have heard of this node before this one has heard of it.
+        // The peer may learn of this node before this node learns of the peer.
         let peer = peer.ok_or_else(|| Status::unavailable("the other node does not know this one yet"))?;
         let (frames, stream) = (request.into_inner(), peer.begin());
         let outgoing = links.say(&peer, stream);

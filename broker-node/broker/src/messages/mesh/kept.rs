@@ -1,5 +1,5 @@
-//! What kept sessions want, whose messages wait in the replicated log: in the same table as what other nodes want, as if the log were
-//! one more node.
+//! The interest of persistent sessions whose messages are queued in the message log. It shares the interest
+//! table with other nodes, as if the log were one more node.
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
@@ -12,14 +12,15 @@ use revoq_shard::{GROUPS_MAX, Position};
 
 use super::{Mesh, Offered, SpaceName};
 
-/// The place of the log in the table of interest.
+/// The message log's slot in the interest table.
 pub(super) const KEPT: u8 = u8::MAX;
-/// With more levels, filters that begin alike are one line of the table. What is said of one must not take the others out.
+/// Filters with more levels than this share a table entry if they have the same prefix. Removing one of them
+/// must not remove the others.
 const LEVELS_MAX: usize = 30;
-/// Nothing of QoS 0 waits for anybody.
+/// QoS 0 messages are never stored for a session.
 const STORED: Wants = Wants { qos_0: false, qos_1_2: true };
 
-/// A line of the table. `None`: it stays as it is.
+/// Builds an update for the interest table. Returns `None` if the entry should stay unchanged.
 pub(crate) fn kept_notice(tenant: &str, filter: &str, is_wanted: bool) -> Option<Notice> {
     let filter: TopicFilter = filter.parse().ok()?;
     if !is_wanted && filter.levels().count() > LEVELS_MAX {
@@ -30,30 +31,31 @@ pub(crate) fn kept_notice(tenant: &str, filter: &str, is_wanted: bool) -> Option
     Some(Notice::Filter { key, was, wants })
 }
 
-/// The log as an owner of a shared subscription: with the members whose clients are connected. While there are none, it is asked last.
+/// Builds an update for the log as an owner of a shared subscription, counting only connected members. While
+/// there are none, the log is tried last.
 pub(crate) fn kept_group_notice(tenant: &str, filter: &str, members: u32, present: u32) -> Option<Notice> {
     let filter: TopicFilter = filter.parse().ok()?;
     let key = FilterKey::new(stable_hash(tenant.as_bytes()), &filter.inner()?);
     let all = u16::try_from(present).unwrap_or(u16::MAX);
-    // Whoever has a message of QoS 0 does not ask the log.
+    // The log is never offered QoS 0 messages, so this count only marks that offline members exist.
     let members = Members { all, qos_0: u16::from(members > 0 && present == 0) };
     Some(Notice::Group { key, group: stable_hash(filter.as_bytes()), was: 0, members: members.into() })
 }
 
-/// Takes messages that nobody else has taken.
+/// Accepts messages that no other owner of a shared subscription has accepted.
 pub(crate) trait Keeper: Send + Sync {
-    /// For a member of this shared subscription whose session the log keeps.
+    /// Stores a message for a member of `group` whose session is in the message log.
     fn share(&self, tenant: &TenantName, message: &Message, group: u64);
 }
 
 impl Mesh {
-    /// Whoever speaks to the log.
+    /// Registers the client of the message log.
     pub(crate) fn set_keeper(&self, keeper: Weak<dyn Keeper>) {
-        // There is one for the life of the process.
+        // It is set once for the life of the process.
         let _ = self.keeper.set(keeper);
     }
 
-    /// Gives the log a message that it is to have for a member of a shared subscription.
+    /// Passes a message to the log, for a member of a shared subscription.
     pub(super) fn share_with_kept(&self, offered: &Offered) -> bool {
         let keeper = self.keeper.get().and_then(Weak::upgrade);
         keeper.is_some_and(|keeper| {
@@ -62,7 +64,8 @@ impl Mesh {
         })
     }
 
-    /// The shared subscriptions for which the log is to have a message, because it is their turn or nobody else is there.
+    /// Returns the shared subscriptions for which the log should store a message, either because it is the
+    /// log's turn or because there is no other owner.
     pub(crate) fn kept_groups(&self, space: &SpaceName, message: &Message, draw: Draw) -> Vec<u64> {
         let (mut groups, others) = (Vec::new(), self.others.read());
         if message.qos() == QoS::AtMostOnce || !others.has_groups(KEPT) {
@@ -77,18 +80,18 @@ impl Mesh {
         groups
     }
 
-    /// The log is about to say what kept sessions want. Until that is [complete](Mesh::complete_kept) they count as wanting
-    /// everything.
+    /// Called before the log announces the interest of persistent sessions. Until the announcement is
+    /// [complete](Mesh::complete_kept), they are assumed to want every message.
     pub(crate) fn begin_kept(&self) {
         self.others.write().begin(KEPT);
     }
 
-    /// The log has said everything.
+    /// Marks the log's announcement as complete.
     pub(crate) fn complete_kept(&self) {
         self.others.write().complete(KEPT);
     }
 
-    /// What the log has said.
+    /// Applies interest updates from the log.
     pub(crate) fn apply_kept(&self, notices: &[Notice]) {
         let mut others = self.others.write();
         for notice in notices {
@@ -96,19 +99,20 @@ impl Mesh {
         }
     }
 
-    /// A message that stands here in the log, and is retained there, is about to go to clients of this node.
+    /// Records the log position of a retained message that is about to be delivered to local clients.
     pub(crate) fn note_retained(&self, position: Position) {
         if position != Position::START {
             self.retained.fetch_max(position.0, Ordering::SeqCst);
         }
     }
 
-    /// Where the last of them stands. What is read of retained messages from now on is to be no older.
+    /// The highest position recorded by [`Mesh::note_retained`]. Later reads of retained messages must be at
+    /// least this recent.
     pub(crate) fn last_retained(&self) -> Position {
         Position(self.retained.load(Ordering::SeqCst))
     }
 
-    /// Whether the log has said everything.
+    /// Whether the log's announcement is complete.
     #[cfg(test)]
     pub(crate) fn is_kept_known(&self) -> bool {
         let (mut is_known, topic) = (true, "no/body".parse().expect("a topic"));
@@ -117,13 +121,13 @@ impl Mesh {
         is_known
     }
 
-    /// A sum over what other nodes are told of the clients here.
+    /// A checksum of the interest that this node announces to its peers.
     #[cfg(test)]
     pub(crate) fn announced(&self) -> u64 {
         self.own.lock().sum()
     }
 
-    /// Whether a kept session wants a message above QoS 0, as far as the table says.
+    /// Whether, according to the interest table, a persistent session wants this QoS 1 or 2 message.
     pub(crate) fn is_kept(&self, space: &SpaceName, message: &Message) -> bool {
         let mut is_kept = false;
         let others = self.others.read();

@@ -1,4 +1,4 @@
-//! What this node says to one other: a plain value that publishers fill and the open stream empties.
+//! The sending side of a link to one peer: a plain value that publishers fill and the open stream drains.
 //!
 //! ```text
 //!          begin              open: their hello came              end
@@ -6,7 +6,8 @@
 //!                   our hello leaves                  what is subscribed here, then items in order
 //! ```
 //!
-//! A new stream takes the place of one that is still there. Streams have numbers, so that whoever serves the old one finds out.
+//! A new stream replaces any existing one. Streams are numbered, so the task that serves the old one can
+//! tell.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
@@ -21,34 +22,34 @@ use tokio::sync::oneshot;
 use super::outbox::{Forgotten, Full, OfferId, Outbox, Publish};
 use crate::messages::ClusterEpoch;
 
-/// A node that has acknowledged nothing for so long takes nothing.
+/// A peer that has acknowledged nothing for this long is considered stalled.
 const STUCK_AFTER_MS: u64 = 250;
 
-/// See the module.
+/// The send state of a link.
 #[derive(Debug, Default)]
 pub(super) struct Sending {
     outbox: Outbox,
     stream: u64,
     phase: Phase,
-    /// Leaves first.
+    /// Sent first.
     hello: Option<Hello>,
-    /// What clients here subscribe to, in parts: leaves before any item.
+    /// The subscriptions of local clients, in parts. Sent before any item.
     announcement: VecDeque<Bytes>,
-    /// The sum over it, and over all notices since.
+    /// The checksum of the announcement and all later notices.
     interest: u64,
-    /// The last item that has news of them.
+    /// The number of the last item that is a subscription notice.
     last_notice: u64,
-    /// The last item that the other node said it has, on this stream.
+    /// The last item that the peer acknowledged on this stream.
     acknowledged: Option<u64>,
-    /// The last item that came from there.
+    /// The last item received from the peer.
     received: u64,
-    /// A frame is due, whether there are items or not.
+    /// A frame is due, even if there are no items.
     owes_word: bool,
-    /// Who waits until the other node has an item, by its number.
+    /// Waiters for the peer's acknowledgement, by item number.
     waiting: VecDeque<(u64, oneshot::Sender<()>)>,
-    /// Publishers that wait until less is on its way, ...
+    /// Publishers waiting for the backlog to shrink.
     slowed: Vec<oneshot::Sender<()>>,
-    /// ... and when it last became less.
+    /// When the peer's acknowledgements last advanced.
     progressed: Tick,
     waker: Option<Waker>,
 }
@@ -61,29 +62,29 @@ enum Phase {
     Open,
 }
 
-/// Everything that clients subscribe to, for a stream that begins.
+/// All subscriptions of local clients, sent at the start of a stream.
 pub(super) struct Announcement {
-    /// At least one, if only an empty one.
+    /// Contains at least one part, which may be empty.
     pub(super) parts: VecDeque<Bytes>,
     /// [`OwnInterest::sum`](revoq_routing::OwnInterest::sum).
     pub(super) sum: u64,
 }
 
 impl Sending {
-    /// With room for so many bytes that wait.
+    /// Creates a link that queues at most `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Sending {
         Sending { outbox: Outbox::new(bytes_max), ..Sending::default() }
     }
 
-    /// A stream begins with this word of ours. The one that was there is over.
+    /// Starts a stream with our `hello`, replacing any previous stream.
     pub(super) fn begin(&mut self, stream: u64, hello: Hello, received: u64) {
         (self.stream, self.received) = (stream, received);
         (self.phase, self.hello) = (Phase::Greeting, Some(hello));
         self.settle();
     }
 
-    /// The other node has said hello, and has every item up to `received`. How many are sent again; none where another stream has
-    /// begun.
+    /// Opens the stream after the peer's hello, which acknowledges every item up to `received`. Returns the
+    /// number of items to resend, or 0 if another stream has started.
     pub(super) fn open(&mut self, stream: u64, received: u64, announcement: Announcement) -> usize {
         if (self.stream, self.phase) != (stream, Phase::Greeting) {
             return 0;
@@ -95,7 +96,7 @@ impl Sending {
         resent
     }
 
-    /// The stream is over. False: another one has taken its place, or it was over before.
+    /// Ends the stream. Returns `false` if it was already replaced or ended.
     pub(super) fn end(&mut self, stream: u64) -> bool {
         let is_current = self.stream == stream && self.phase != Phase::Down;
         if is_current {
@@ -105,7 +106,7 @@ impl Sending {
         is_current
     }
 
-    /// Nobody waits for a stream that is gone: the next one begins with everything that is subscribed.
+    /// Releases everything that waits on the old stream. The next stream starts with a full announcement.
     fn settle(&mut self) {
         self.announcement.clear();
         self.waiting.clear();
@@ -114,13 +115,14 @@ impl Sending {
         self.wake();
     }
 
-    /// Whether the other node hears of subscriptions now.
+    /// Whether the peer currently receives subscription updates.
     pub(super) fn is_open(&self) -> bool {
         self.phase == Phase::Open
     }
 
-    /// Adds a message, where there is room. What comes out resolves when there is room for more: publishers that wait for it spare
-    /// the others a loss. Nobody waits for a node that takes nothing.
+    /// Enqueues a message if there is room. If the backlog is long, returns a receiver that resolves once it
+    /// has shrunk: publishers that wait for it keep other publishers' messages from being dropped. A stalled
+    /// peer causes no backpressure.
     pub(super) fn publish(
         &mut self,
         publish: &Publish,
@@ -137,14 +139,14 @@ impl Sending {
         Ok(Some(told))
     }
 
-    /// Adds what became of an offer of the other node.
+    /// Enqueues the outcome of an offer that the peer made.
     pub(super) fn answer(&mut self, offer: OfferId, is_taken: bool) {
         self.outbox.settle(offer, is_taken);
         self.wake();
     }
 
-    /// Adds news of subscriptions, after which the sum over them is `sum`. Without a stream that is not needed: the next one begins
-    /// with everything.
+    /// Enqueues a subscription notice. `sum` is the interest checksum after it. Does nothing without an open
+    /// stream, because the next stream starts with a full announcement.
     pub(super) fn notify(&mut self, notice: &Notice, sum: u64) {
         if self.is_open() {
             self.interest = sum;
@@ -153,12 +155,14 @@ impl Sending {
         }
     }
 
-    /// Resolves when the other node knows of all subscriptions, or when the stream ends. `None`: it does, or there is no stream.
+    /// Resolves when the peer has acknowledged all subscriptions, or when the stream ends. Returns `None` if
+    /// it already has, or if there is no stream.
     pub(super) fn until_told(&mut self) -> Option<oneshot::Receiver<()>> {
         self.until(self.last_notice)
     }
 
-    /// Resolves when the other node has everything, or when the stream ends. `None`: it does, or there is no stream.
+    /// Resolves when the peer has acknowledged all items, or when the stream ends. Returns `None` if it
+    /// already has, or if there is no stream.
     pub(super) fn until_heard(&mut self) -> Option<oneshot::Receiver<()>> {
         self.until(self.outbox.last())
     }
@@ -177,7 +181,7 @@ impl Sending {
         self.outbox.forget(is_last)
     }
 
-    /// The other node has everything up to this number.
+    /// Handles the peer's acknowledgement of every item up to `number`.
     pub(super) fn acknowledge(&mut self, stream: u64, number: u64, now: Tick) {
         if self.stream != stream || self.phase != Phase::Open {
             return;
@@ -187,30 +191,30 @@ impl Sending {
             self.progressed = now;
         }
         if !self.outbox.is_long() {
-            // Whoever is dropped may go on.
+            // Dropping the senders releases the waiting publishers.
             self.slowed.clear();
         }
         while self.waiting.front().is_some_and(|(awaited, _)| *awaited <= number) {
             if let Some((_, tell)) = self.waiting.pop_front() {
-                // Whoever waited may have gone.
+                // The waiter may be gone.
                 let _ = tell.send(());
             }
         }
     }
 
-    /// Items up to this number have come from the process that speaks there, which the next frame says. It may be lower than before:
-    /// each process counts from 1.
+    /// Records that items up to `number` have arrived from the peer's current process, for the next frame to
+    /// acknowledge. The number may decrease, because each process counts from 1.
     pub(super) fn note_received(&mut self, number: u64) {
         self.received = number;
     }
 
-    /// A frame is due now, to say what has come, or that this node is alive.
+    /// Schedules a frame immediately, as an acknowledgement or a heartbeat.
     pub(super) fn owe_word(&mut self) {
         self.owes_word = true;
         self.wake();
     }
 
-    /// The next frame of the stream; `None` when it is over.
+    /// Polls for the next frame of the stream. Returns `None` once the stream has ended.
     pub(super) fn poll_frame(&mut self, cx: &mut Context<'_>, stream: u64) -> Poll<Option<MeshFrame>> {
         if self.stream != stream || self.phase == Phase::Down {
             return Poll::Ready(None);
@@ -226,7 +230,7 @@ impl Sending {
         if self.phase == Phase::Open && (self.outbox.has_news() || self.owes_word) {
             self.owes_word = false;
             let (items, last) = self.outbox.take().unwrap_or_default();
-            // The sum holds behind the last notice.
+            // The checksum is valid only after the last notice.
             let interest = if self.outbox.has_news() { 0 } else { self.interest };
             return Poll::Ready(Some(MeshFrame { items, last, interest, ..frame }));
         }
@@ -234,7 +238,7 @@ impl Sending {
         Poll::Pending
     }
 
-    /// Items that wait, and their bytes.
+    /// Returns the number of queued items and their size in bytes.
     pub(super) fn waiting(&self) -> (usize, usize) {
         self.outbox.waiting()
     }

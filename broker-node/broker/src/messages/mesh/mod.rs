@@ -1,12 +1,12 @@
-//! The mesh: messages between broker nodes.
+//! The mesh, which carries messages between broker nodes.
 //!
-//! Each node has a link to every other that the control plane names. Over it go the messages that the other's clients subscribe to,
-//! and what its own clients subscribe to, in one order. So a client whose SUBACK has left gets whatever is published after that on
-//! any node with a live link.
+//! Each node has a link to every other node that the control plane lists. A link carries, in a single order,
+//! the messages that the peer's clients subscribe to and the subscriptions of local clients. So once a SUBACK
+//! is sent, the client receives everything published afterwards on any node with a live link.
 //!
-//! - [`outbox`] and [`link`] hold what is still to be said, and find out what has arrived.
-//! - [`wire`] has the form of it.
-//! - [`Mesh`] is what the router asks: who wants a message, who must hear of a subscription.
+//! - [`outbox`] and [`link`] queue outgoing items and track acknowledgements.
+//! - [`wire`] defines the encoding.
+//! - [`Mesh`] tells the router which nodes want a message and which must learn of a subscription.
 //! - [`driver`] connects, accepts and reads.
 
 mod driver;
@@ -57,50 +57,50 @@ pub(crate) use receipt::Receipt;
 pub(crate) use tls::Credentials;
 use wire::Reader;
 
-/// The place of this node in the table of interest.
+/// This node's slot in the interest table.
 const OWN: u8 = 0;
-/// Filters and groups of one other node that are kept one by one.
+/// The maximum number of filters and groups that are tracked individually for one peer.
 const ANNOUNCED_MAX: usize = 10_000_000;
-/// Bytes of notices in one part of an announcement, about.
+/// The approximate size of one part of an announcement, in bytes.
 const PART_SIZE: usize = 64 * 1024;
-/// Whoever has not heard of a subscription after this time counts as a node without a link.
+/// A peer that has not acknowledged a subscription within this time is treated as having no link.
 const TOLD_WITHIN: Duration = Duration::from_millis(250);
-/// A publisher waits no longer than this for a node that is slow.
+/// The longest that a publisher waits for a slow peer.
 const ROOM_WITHIN: Duration = Duration::from_millis(250);
-/// A node that stops waits no longer than this until others have its last messages.
+/// The longest that a stopping node waits for its peers to acknowledge its last messages.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
-/// What other nodes send to this one goes there.
+/// Handles what other nodes send to this one.
 pub(crate) trait Inbound: Send + Sync {
-    /// A message for clients of this node.
+    /// Delivers a message to local clients.
     fn receive(&self, publish: Publish, from: &Arc<Peer>);
-    /// A shared subscription on another node did not take a message that this node offered to it.
+    /// Re-offers a message that a shared subscription on another node did not accept.
     fn offer_again(&self, offered: Offered);
 }
 
-/// See the module.
+/// This node's peers and their interest.
 pub(crate) struct Mesh {
     node: NodeId,
     strategy: Strategy,
-    /// Bytes that may wait for one other node.
+    /// The maximum number of bytes queued for one peer.
     queue_bytes_max: usize,
-    /// Held while the others are told of a change, so that a link that opens misses nothing.
+    /// Locked while peers are notified of a change, so that a link that is opening misses nothing.
     own: Mutex<OwnInterest>,
     others: RwLock<PeerInterest>,
-    /// By their place in the table of interest.
+    /// Indexed by slot in the interest table.
     peers: ArcSwap<Vec<Option<Arc<Peer>>>>,
     offers: Mutex<Offers>,
-    /// Where the last message stands that the replicated log retains and that clients of this node have got.
+    /// The log position of the latest retained message that was delivered to local clients.
     retained: AtomicU64,
     epoch: ClusterEpoch,
     keeper: OnceLock<Weak<dyn Keeper>>,
     metrics: Arc<Metrics>,
 }
 
-/// Resolves when other nodes are far enough for an answer to a client.
+/// Resolves when other nodes have caught up enough for the client to get its response.
 pub(crate) type Told = BoxFuture<'static, ()>;
 
-/// The topics of a tenant, as other nodes name them.
+/// Identifies a tenant's topic space between nodes.
 pub(crate) struct SpaceName {
     pub(crate) name: TenantName,
     /// [`stable_hash`] of the name.
@@ -117,7 +117,7 @@ impl SpaceName {
 /// When an acknowledgement is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ack {
-    /// Somebody waits for it.
+    /// The peer is waiting for it.
     Now,
     Soon,
 }
@@ -146,12 +146,12 @@ impl Mesh {
         }
     }
 
-    /// The node that shows a certificate with this fingerprint.
+    /// Returns the peer whose certificate has this fingerprint.
     fn known(&self, fingerprint: &Fingerprint) -> Option<Arc<Peer>> {
         self.peers.load().iter().flatten().find(|peer| peer.listed.fingerprint == *fingerprint).cloned()
     }
 
-    /// Resolves when other nodes have what this one has said so far, as far as there are links.
+    /// Resolves when all linked peers have acknowledged everything sent so far.
     pub(crate) async fn until_heard(&self) {
         let peers = self.peers.load_full();
         let heard = peers.iter().flatten().filter_map(|peer| peer.sending.lock().until_heard()).collect();
@@ -160,14 +160,14 @@ impl Mesh {
         }
     }
 
-    /// Other nodes without a link, by number.
+    /// Returns the ids of peers that have no link.
     pub(crate) fn missing(&self) -> Vec<u64> {
         let peers = self.peers.load();
         let missing = peers.iter().flatten().filter(|peer| !peer.sending.lock().is_open());
         missing.map(|peer| peer.listed.node.0).collect()
     }
 
-    /// Brings the metrics that are levels up to date.
+    /// Updates the gauges.
     pub(crate) fn measure(&self) {
         let (mut links, mut queued, mut bytes) = (0, 0, 0);
         for peer in self.peers.load().iter().flatten() {
@@ -187,8 +187,8 @@ impl Mesh {
         self.peers.load().iter().all(Option::is_none)
     }
 
-    /// A connected client of this node subscribes, and wants these messages from other nodes. Its SUBACK waits for what comes out, if
-    /// anything: until then messages that are published on other nodes may not come.
+    /// Announces the subscriptions of a connected local client to other nodes. The SUBACK must wait for the
+    /// returned future, if any: until it resolves, messages published on other nodes may be missed.
     pub(crate) fn subscribe<'a>(
         &self,
         tenant: u64,
@@ -201,14 +201,14 @@ impl Mesh {
             }
         }
         drop(own);
-        // Also where nothing is new: another client's news may still be on their way.
+        // Wait even if nothing changed: another client's notices may still be in flight.
         let peers = self.peers.load();
         let told: Vec<_> =
             peers.iter().flatten().filter_map(|peer| peer.sending.lock().until_told()).collect();
         within(TOLD_WITHIN, told)
     }
 
-    /// Takes back one [`Mesh::subscribe`].
+    /// Reverts one [`Mesh::subscribe`].
     pub(crate) fn unsubscribe<'a>(
         &self,
         tenant: u64,
@@ -231,8 +231,9 @@ impl Mesh {
         }
     }
 
-    /// Sends a message to every other node whose clients want it, and to one owner of each shared subscription but for those of which
-    /// the log has it. `here` offers it to the members that this node has of one. The position is that of [`Publish`].
+    /// Sends a message to every peer with a matching subscriber, and to one owner of each shared subscription
+    /// except those in `logged`, which the log serves. `here` offers the message to a group's local members.
+    /// For the position, see [`Publish`].
     pub(crate) fn publish(
         &self,
         space: &SpaceName,
@@ -305,7 +306,7 @@ impl Mesh {
         self.offers.lock().add(Offered { tenant, message, group, publisher, asked })
     }
 
-    /// Where there is no room, the offers in it are refused.
+    /// Enqueues a message for a peer. If the queue is full, its offers are added to `refused`.
     fn send(
         &self,
         peer: &Peer,
@@ -321,7 +322,8 @@ impl Mesh {
         sent
     }
 
-    /// Offers a message to the next owner of its group: `here` to the members that this node has. False: nobody takes it.
+    /// Offers a message to the next owner of its group. `here` offers it to the local members. Returns
+    /// `false` if no owner accepts it.
     pub(crate) fn offer_again(&self, mut offered: Offered, mut here: impl FnMut(u64) -> bool) -> bool {
         loop {
             let Some(place) = self.next_owner(&offered) else { return false };
@@ -362,8 +364,9 @@ impl Mesh {
         next
     }
 
-    /// The owners of a group in the order in which they are asked. Other nodes without a link come last: what is for them waits, and
-    /// they may never be back. Before them comes the log, if only members are there whose clients are away.
+    /// Returns the owners of a group in the order in which they are tried. Peers without a link come last,
+    /// because their messages are queued and they may never return. The log comes just before them if all its
+    /// members are offline.
     fn owners<'a>(
         &'a self,
         group: &'a Group,
@@ -375,7 +378,7 @@ impl Mesh {
         let is_reached = |place: &u8| matches!(*place, OWN | KEPT) || self.is_linked(*place);
         let reached = order.clone().filter(is_reached);
         let asleep = (qos > QoS::AtMostOnce && group.has(KEPT)).then_some(KEPT);
-        // Once more with those that were reached, because a link may open in between.
+        // This repeats the linked peers, because a link may open in the meantime.
         reached.chain(asleep).chain(order.filter(|place| *place != OWN))
     }
 
@@ -387,7 +390,7 @@ impl Mesh {
             .is_some_and(|peer| peer.sending.lock().is_open())
     }
 
-    /// The number of a node, by which all nodes choose alike.
+    /// Returns the id of the node in a slot. Slots are local, whereas ids let all nodes make the same choice.
     fn node_at(&self, place: u8) -> u64 {
         let peers = self.peers.load();
         let peer = peers.get(usize::from(place)).and_then(Option::as_ref);
@@ -398,7 +401,7 @@ impl Mesh {
         self.peers.load().get(usize::from(place)).cloned().flatten()
     }
 
-    /// Takes a frame of a stream.
+    /// Handles an incoming frame.
     fn receive(
         &self,
         inbound: &dyn Inbound,
@@ -410,7 +413,7 @@ impl Mesh {
         if !receiving.is_current(stream) {
             return Err(Status::aborted("another stream has taken the place of this one"));
         }
-        // A stream may have begun while the node was being taken out.
+        // A stream may have started while the peer was being removed.
         if peer.gone.is_cancelled() {
             return Err(Status::aborted("the node is no longer one of the cluster"));
         }
@@ -452,14 +455,14 @@ impl Mesh {
             match item.map_err(|fault| Status::invalid_argument(fault.to_string()))? {
                 Item::Publish(publish) => inbound.receive(publish, peer),
                 Item::Settled { offer, is_taken } => {
-                    // The lock must be free again: another offer may follow.
+                    // Release the lock first: re-offering takes it again.
                     let refused = self.offers.lock().settle(offer, is_taken);
                     if let Some(offered) = refused {
                         inbound.offer_again(offered);
                     }
                 }
                 Item::Notice(notice) => {
-                    // One lock for all that follow each other.
+                    // Apply consecutive notices under one lock.
                     let mut others = self.others.write();
                     others.apply(peer.place, &notice);
                     while let Some(Ok(Item::Notice(notice))) = items.next_if(is_notice) {
@@ -472,7 +475,7 @@ impl Mesh {
         Ok(ack)
     }
 
-    /// Begins what is said on a stream with everything that is subscribed here.
+    /// Opens a stream, starting with an announcement of all local subscriptions.
     fn open(&self, peer: &Peer, stream: u64, received: u64) {
         self.others.write().begin(peer.place);
         let own = self.own.lock();
@@ -489,8 +492,9 @@ impl Mesh {
         self.metrics.mesh.resent.inc_by(resent as u64);
     }
 
-    /// Whoever was at the other end is gone, perhaps with the whole node: what it had not acknowledged is lost, but for messages that
-    /// others can have. What never left is for the next one, if there is any.
+    /// Cleans up after the peer's process, or the whole node, has gone. Unacknowledged messages are lost,
+    /// except those that can be offered to other owners, which are returned. Unsent items stay queued for the
+    /// next process, unless `is_last`.
     fn disown(&self, peer: &Peer, is_last: bool) -> Vec<Offered> {
         peer.processes.fetch_add(1, Ordering::Relaxed);
         let forgotten = peer.sending.lock().forget(is_last);
@@ -502,7 +506,7 @@ impl Mesh {
         again
     }
 
-    /// Takes over which other nodes there are. Those that are new are to be served.
+    /// Updates the set of peers. Returns the new ones, which the caller must serve.
     pub(crate) fn update(
         &self,
         inbound: &dyn Inbound,
@@ -538,7 +542,7 @@ impl Mesh {
         new
     }
 
-    /// A node is gone: nothing that it still says is heard.
+    /// Removes a peer. Anything that it still sends is ignored.
     fn leave(&self, inbound: &dyn Inbound, peer: &Peer) {
         peer.gone.cancel();
         peer.end();
@@ -549,36 +553,36 @@ impl Mesh {
     }
 }
 
-/// All of these, but no longer than this.
+/// Waits for all receivers, but no longer than `limit`.
 fn within(limit: Duration, all: Vec<oneshot::Receiver<()>>) -> Option<Told> {
     if all.is_empty() {
         return None;
     }
     let wait = async move {
         for one in all {
-            // An error says that the link has ended.
+            // An error means that the link has ended.
             let _ = one.await;
         }
     };
     Some(Box::pin(async move { _ = timeout(limit, wait).await }))
 }
 
-/// What became of a message on its way to others.
+/// The result of routing a message through the mesh.
 #[derive(Default)]
 pub(crate) struct Sent {
-    /// Other nodes to which it goes.
+    /// The number of peers that the message was sent to.
     pub(crate) nodes: usize,
-    /// Groups for which an owner was found, ...
+    /// The groups for which an owner was found.
     pub(crate) groups: Vec<u64>,
-    /// ... and how many of those are here.
+    /// The number of those groups whose owner is this node.
     pub(crate) taken: u64,
     /// See [`Published::room`](super::space::Published::room).
     pub(crate) room: Option<Told>,
-    /// There was no room towards an owner: these are to be offered again.
+    /// Offers that did not fit in their owner's queue and must be offered again.
     pub(crate) refused: Vec<Offered>,
 }
 
-/// Why a message goes to a node.
+/// A destination node, and the recipients of the message on it.
 struct Route {
     place: u8,
     is_for_all: bool,
@@ -586,7 +590,7 @@ struct Route {
 }
 
 impl Route {
-    /// That to a node which can take one more offer.
+    /// Finds or adds a route to a node that has room for one more offer.
     fn to(nodes: &mut Vec<Route>, place: u8) -> &mut Route {
         let has_room = |route: &Route| route.place == place && route.offers.len() < OFFERS_MAX;
         let index = nodes.iter().position(has_room).unwrap_or_else(|| {
@@ -601,7 +605,7 @@ fn is_notice(item: &Result<Item, wire::Fault>) -> bool {
     matches!(item, Ok(Item::Notice(_)))
 }
 
-/// The first place that nobody has; the own is never free, and neither is that of kept sessions.
+/// Returns the first free slot. The slots of this node and of the message log are reserved.
 fn free_place(all: &mut Vec<Option<Arc<Peer>>>) -> Option<u8> {
     let free = (1..KEPT).find(|place| all.get(usize::from(*place)).is_none_or(Option::is_none))?;
     if all.len() <= usize::from(free) {

@@ -1,7 +1,7 @@
-//! Messages of QoS 1 and 2 that this node has offered to shared subscriptions on others, until a client there has them.
+//! Tracks QoS 1 and 2 messages offered to shared subscriptions on other nodes, until a client there has them.
 //!
-//! A member may leave before it has acknowledged a message, and a node may be gone before it has said so. Then the message is
-//! offered to the next owner of the group.
+//! A member may leave before it acknowledges a message, and a node may fail before it reports the outcome.
+//! The message is then offered to the next owner of the group.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use revoq_mqtt::QoS;
 
 use super::outbox::{Offer, OfferId};
 
-/// Offers that are remembered. What is beyond that is sent all the same, and lost where it is refused.
+/// The maximum number of tracked offers. Further offers are still sent, but are lost if they are refused.
 const OPEN_MAX: usize = 200_000;
 
-/// A message that a shared subscription is to have.
+/// A message offered to a shared subscription.
 #[derive(Clone, Debug)]
 pub(crate) struct Offered {
     pub(crate) tenant: TenantName,
@@ -24,18 +24,18 @@ pub(crate) struct Offered {
     pub(crate) group: u64,
     /// [`Draw::publisher`](revoq_routing::Draw::publisher).
     pub(crate) publisher: u64,
-    /// Places of the nodes that were asked.
+    /// The slots of the nodes that have been tried.
     pub(super) asked: Vec<u8>,
 }
 
 impl Offered {
-    /// One that the members on this node did not take.
+    /// An offer that the local members did not accept.
     pub(crate) fn here(tenant: TenantName, message: Arc<Message>, group: u64) -> Offered {
         Offered { tenant, message, group, publisher: 0, asked: vec![super::OWN] }
     }
 }
 
-/// See the module.
+/// The outstanding offers, by id.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     open: HashMap<u64, Offered>,
@@ -43,7 +43,7 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    /// The message goes to the node that was asked last.
+    /// Records an offer to the last node in `offered.asked`.
     pub(super) fn add(&mut self, offered: Offered) -> Offer {
         let (group, publisher) = (offered.group, offered.publisher);
         let mut id = OfferId::default();
@@ -55,14 +55,16 @@ impl Offers {
         Offer { group, publisher, id }
     }
 
-    /// A node has answered. What it did not take is to be offered to others.
+    /// Handles a peer's response. Returns the offer if it was refused and should go to another owner.
     pub(super) fn settle(&mut self, id: OfferId, is_taken: bool) -> Option<Offered> {
         self.open.remove(&id.0).filter(|_| !is_taken)
     }
 
-    /// A process is gone, with what its clients had not acknowledged. What is to be offered to others, in the order in which it was
-    /// offered before; and how many messages are lost: those of QoS 2, because a client may have got them, so that nobody else may
-    /// ([MQTT-4.8.2-5]). The `unsent` ones wait for the next process, unless this was the last.
+    /// Removes the offers to a process that has gone, which its clients had not acknowledged.
+    ///
+    /// Returns the messages to offer to other owners, in their original order, and the number of lost
+    /// messages. QoS 2 messages are lost because a client may have received them, so no other client may
+    /// ([MQTT-4.8.2-5]). The `unsent` offers wait for the next process, unless `is_last`.
     pub(super) fn orphans(
         &mut self,
         node: u8,

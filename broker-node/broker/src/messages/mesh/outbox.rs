@@ -1,4 +1,4 @@
-//! What this node has to tell one other, until the other has it.
+//! The queue of items for one peer. An item stays queued until the peer acknowledges it.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -13,40 +13,40 @@ use revoq_shard::Position;
 use super::wire::Writer;
 use crate::messages::ClusterEpoch;
 
-/// Items that may wait; messages of QoS 0 leave half of the room to the others. Small messages cost the other node more than
-/// their bytes.
+/// The maximum number of queued items. QoS 0 messages may use only half. The byte limit is not enough,
+/// because small messages cost the peer more than their size suggests.
 const ITEMS_MAX: usize = 200_000;
-/// Bytes of a batch, unless a single item has more: so many that items share what a frame costs, and so few that the first does not
-/// wait long for the last.
+/// The maximum batch size in bytes, unless a single item is larger. Large enough to amortize the cost of a
+/// frame, and small enough that the first item does not wait long for the last.
 const BATCH_SIZE: usize = 64 * 1024;
-/// Offers that go along with one message, so that no frame is larger than the other node takes.
+/// The maximum number of offers per message, so that no frame exceeds the peer's size limit.
 pub(super) const OFFERS_MAX: usize = 255;
 
-/// One thing to tell.
+/// An item sent over a link.
 #[derive(Clone, Debug)]
 pub(super) enum Item {
     /// A message for the other node's clients.
     Publish(Publish),
-    /// What this node's clients subscribe to has changed.
+    /// A change in the subscriptions of this node's clients.
     Notice(Notice),
-    /// What became of a message that the other node offered to a group.
+    /// The outcome of an offer that the peer made to a group.
     Settled { offer: OfferId, is_taken: bool },
 }
 
-/// A message, and whom on the other node it is for.
+/// A message and its recipients on the peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Publish {
     pub(crate) tenant: TenantName,
     pub(crate) message: Arc<Message>,
-    /// For those who subscribe by themselves, and not only for groups.
+    /// Whether the message is for non-shared subscriptions too, and not only for groups.
     pub(crate) is_for_all: bool,
-    /// Shared subscriptions that are to give it to a member over there, [`OFFERS_MAX`] at most.
+    /// The shared subscriptions that should deliver it to a member on the peer. At most [`OFFERS_MAX`].
     pub(crate) offers: Vec<Offer>,
-    /// Where it stands in the replicated log, if that retains it; else [`Position::START`].
+    /// The message's position in the message log if it is retained there, and otherwise [`Position::START`].
     pub(crate) position: Position,
 }
 
-/// Names an offer to the node that made it. Zero: it wants no answer.
+/// Identifies an offer on the node that made it. Zero means that no response is wanted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct OfferId(pub(super) u64);
 
@@ -57,50 +57,51 @@ pub(crate) struct Offer {
     pub(crate) group: u64,
     /// [`Draw::publisher`](revoq_routing::Draw::publisher).
     pub(crate) publisher: u64,
-    /// To be answered by [`Item::Settled`].
+    /// Echoed in the [`Item::Settled`] response.
     pub(crate) id: OfferId,
 }
 
-/// What was waiting for a process that is gone.
+/// A summary of what was queued for a process that has gone.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Forgotten {
-    /// Messages for whoever subscribes that were taken out, by QoS.
+    /// The number of discarded messages for non-shared subscriptions, by QoS.
     pub(super) messages: [usize; 3],
-    /// Offers that had not left, so that nobody over there can have got them.
+    /// Offers that were never sent, so no client of the peer can have received them.
     pub(super) unsent: HashSet<OfferId>,
 }
 
-/// There was no room.
+/// The queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Full;
 
-/// Items in order, with numbers that rise. They stay until the other node has said that it has them, so that a new stream goes
-/// on where the one before broke off.
+/// An ordered queue of items with increasing numbers. Items stay until the peer acknowledges them, so a new
+/// stream resumes where the previous one broke off.
 ///
-/// They wait as they leave, in batches: a message would hold on to the whole read buffer in which it came.
+/// Items are stored encoded, in batches, because a message would keep alive the whole read buffer that it
+/// arrived in.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// Bytes that may wait, likewise.
+    /// The maximum number of queued bytes. QoS 0 messages may use only half.
     bytes_max: usize,
     batches: VecDeque<Batch>,
-    /// So many at the front have left on the open stream.
+    /// The number of batches at the front that were sent on the current stream.
     sent: usize,
-    /// Takes what comes next.
+    /// The batch that is being filled.
     open: Open,
     /// The number of the last item.
     last: u64,
-    /// Those that wait, and their bytes.
+    /// The number of queued items. `bytes` is their size.
     items: usize,
     bytes: usize,
 }
 
-/// What leaves in one frame.
+/// The items of one frame.
 #[derive(Debug)]
 struct Batch {
     bytes: Bytes,
     last: u64,
     content: Content,
-    /// On any stream: the other node may have it.
+    /// Whether it was sent on any stream, so that the peer may have it.
     has_left: bool,
 }
 
@@ -113,11 +114,11 @@ struct Open {
 #[derive(Debug, Default)]
 struct Content {
     items: usize,
-    /// Messages for whoever subscribes, by QoS.
+    /// The number of messages for non-shared subscriptions, by QoS.
     messages: [usize; 3],
-    /// Those that want an answer.
+    /// The offers that expect a response.
     offers: Vec<OfferId>,
-    /// All of it is news of subscriptions, or nothing is.
+    /// Whether the batch holds subscription notices. They never share a batch with other items.
     is_news: bool,
 }
 
@@ -126,7 +127,7 @@ impl Outbox {
         Outbox { bytes_max, ..Outbox::default() }
     }
 
-    /// Adds a message, where there is room for one of its QoS.
+    /// Enqueues a message, if there is room for its QoS.
     pub(super) fn publish(&mut self, publish: &Publish, epoch: &ClusterEpoch) -> Result<(), Full> {
         let qos = publish.message.qos();
         let size = publish.message.size() + size_of_val(&publish.offers[..]);
@@ -143,8 +144,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Adds news of subscriptions; their number, which the other node will acknowledge. Whoever adds what must not be lost sees to it
-    /// that it stays little.
+    /// Enqueues a subscription notice and returns its number, which the peer will acknowledge. Notices must
+    /// not be lost, so no limit applies: the caller must keep their volume small.
     pub(super) fn notify(&mut self, notice: &Notice) -> u64 {
         self.add(true, 0, |writer| writer.put_notice(notice));
         self.last
@@ -155,7 +156,7 @@ impl Outbox {
         self.last
     }
 
-    /// Adds what became of an offer, which must not be lost either.
+    /// Enqueues the outcome of an offer. Like a notice, it must not be lost.
     pub(super) fn settle(&mut self, offer: OfferId, is_taken: bool) {
         self.add(false, 0, |writer| writer.put_settled(offer, is_taken));
     }
@@ -174,7 +175,7 @@ impl Outbox {
         self.last += 1;
     }
 
-    /// What comes next goes into another batch.
+    /// Closes the current batch, so that the next item starts a new one.
     fn close(&mut self) {
         let Open { writer, content } = std::mem::take(&mut self.open);
         if content.items > 0 {
@@ -187,7 +188,7 @@ impl Outbox {
         }
     }
 
-    /// The next batch, and the number of its last item.
+    /// Returns the next batch to send, and the number of its last item.
     pub(super) fn take(&mut self) -> Option<(Bytes, u64)> {
         if self.sent == self.batches.len() {
             self.close();
@@ -198,12 +199,12 @@ impl Outbox {
         Some((batch.bytes.clone(), batch.last))
     }
 
-    /// Whether something has not left yet.
+    /// Whether any item is unsent.
     pub(super) fn has_news(&self) -> bool {
         self.sent < self.batches.len() || self.open.content.items > 0
     }
 
-    /// The other node has everything up to this number, if it left.
+    /// Removes the sent batches that the peer has acknowledged, up to item `number`.
     pub(super) fn acknowledge(&mut self, number: u64) {
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.has_left && batch.last <= number) {
             self.items -= batch.content.items;
@@ -212,8 +213,8 @@ impl Outbox {
         }
     }
 
-    /// A new stream to a node that has everything up to this number: the rest leaves anew, how many items. What is said of
-    /// subscriptions does not, because a stream begins with all of them.
+    /// Rewinds for a new stream to a peer that has every item up to `number`, and returns how many items will
+    /// be resent. Subscription notices are dropped, because a stream starts with a full announcement.
     pub(super) fn reopen(&mut self, number: u64) -> usize {
         self.acknowledge(number);
         self.close();
@@ -224,7 +225,8 @@ impl Outbox {
         resent
     }
 
-    /// Whoever it was for is gone. Takes out what has left; and the rest too, if nobody else comes in its place.
+    /// Discards the sent items after the peer's process has gone. If `is_last`, no process will replace it,
+    /// and the unsent items are discarded too.
     pub(super) fn forget(&mut self, is_last: bool) -> Forgotten {
         self.close();
         let mut forgotten = Forgotten::default();
@@ -250,12 +252,12 @@ impl Outbox {
         self.bytes = self.batches.iter().map(|batch| batch.bytes.len()).sum();
     }
 
-    /// Whether so much waits that publishers had better wait too.
+    /// Whether the backlog is long enough to apply backpressure to publishers.
     pub(super) fn is_long(&self) -> bool {
         self.bytes > self.bytes_max / 4 || self.items > ITEMS_MAX / 4
     }
 
-    /// Items that wait, and their bytes.
+    /// Returns the number of queued items and their size in bytes.
     pub(super) fn waiting(&self) -> (usize, usize) {
         (self.items, self.bytes)
     }
@@ -275,7 +277,7 @@ mod tests {
         Publish { tenant, message, is_for_all: true, offers: Vec::new(), position: Position::START }
     }
 
-    /// The next batch: payloads of messages, `None` for news; and the number of its last item.
+    /// Returns the payloads of the next batch, with `None` for a notice, and the number of its last item.
     fn take(outbox: &mut Outbox) -> Option<(Vec<Option<Bytes>>, u64)> {
         let (items, last) = outbox.take()?;
         let payload = |item| match item {

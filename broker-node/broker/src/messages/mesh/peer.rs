@@ -1,4 +1,4 @@
-//! One other node: where it is, what is said to it, and how far we have heard it.
+//! The state of one peer: its address, its send queue, and what has been received from it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,35 +9,37 @@ use tokio_util::sync::CancellationToken;
 
 use super::link::Sending;
 
-/// The form of the items in frames: see [`super::wire`].
+/// The version of the item encoding. See [`super::wire`].
 const VERSION: u32 = 1;
 
-/// Who speaks: a process, from when it hears of a node until it forgets it. Both begin to count items with it.
+/// Identifies a process to one peer, from when it learns of that peer until it forgets it. Both sides restart
+/// their item count with a new incarnation.
 pub(super) type Incarnation = [u8; 16];
 
-/// Another broker node, from when the control plane names it until it is gone.
+/// Another broker node, for as long as the control plane lists it.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// As the control plane names it.
+    /// The control plane's record of the node.
     pub(super) listed: Listed,
-    /// Its place in the table of interest.
+    /// Its slot in the interest table.
     pub(super) place: u8,
-    /// Who we are to it.
+    /// Our incarnation for this peer.
     pub(super) own: Incarnation,
     pub(super) sending: Mutex<Sending>,
-    /// Held while a frame is handled, so that none of an older stream comes after one of a newer.
+    /// Locked while a frame is handled, so that a frame of an older stream never follows one of a newer
+    /// stream.
     pub(super) receiving: Mutex<Receiving>,
     /// Cancelled when the node is gone.
     pub(super) gone: CancellationToken,
-    /// Counts the processes that have spoken for it.
+    /// Counts the peer's incarnations.
     pub(super) processes: AtomicU64,
 }
 
-/// What has come from another node.
+/// The receive state of a link.
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
     stream: u64,
-    /// The process that speaks, and the number of its last item.
+    /// The peer's current incarnation, and the number of its last item.
     process: Option<(Incarnation, u64)>,
 }
 
@@ -54,12 +56,12 @@ impl Peer {
         }
     }
 
-    /// Which of the processes that have spoken for it is the last.
+    /// Returns a number that identifies the peer's current process.
     pub(super) fn process(&self) -> u64 {
         self.processes.load(Ordering::Relaxed)
     }
 
-    /// A new stream begins, and the one that was there is over. Its number.
+    /// Starts a new stream, replacing any previous one, and returns its number.
     pub(super) fn begin(&self) -> u64 {
         let mut receiving = self.receiving.lock();
         receiving.stream += 1;
@@ -69,7 +71,7 @@ impl Peer {
         receiving.stream
     }
 
-    /// The node is gone, and whatever still comes is of no stream.
+    /// Ends the current stream when the peer is removed. Frames that still arrive belong to no stream.
     pub(super) fn end(&self) {
         let mut receiving = self.receiving.lock();
         let stream = receiving.stream;
@@ -84,7 +86,8 @@ impl Receiving {
         self.stream == stream
     }
 
-    /// The other node says who it is. True: another one than before, which has got nothing from us yet.
+    /// Handles the peer's hello. Returns `true` for a new incarnation, which has received nothing from us
+    /// yet.
     pub(super) fn greet(&mut self, hello: &Hello) -> Result<bool, &'static str> {
         if hello.version != VERSION {
             return Err("it speaks another version");
@@ -98,12 +101,12 @@ impl Receiving {
         Ok(is_new)
     }
 
-    /// The number of the last item that has come.
+    /// The number of the last item received.
     pub(super) fn received(&self) -> u64 {
         self.process.map_or(0, |(_, received)| received)
     }
 
-    /// Items up to this number come now. False: they were here before.
+    /// Records the arrival of items up to `last`. Returns `false` if they are duplicates.
     pub(super) fn take(&mut self, last: u64) -> bool {
         match &mut self.process {
             Some((_, received)) if last > *received => {

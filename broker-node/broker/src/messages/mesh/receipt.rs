@@ -1,4 +1,4 @@
-//! What the node that offered a message to a shared subscription here is told: that a client has it, or that nobody took it.
+//! Tells the node that offered a message to a local shared subscription whether a client accepted it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,21 +8,22 @@ use revoq_message::{Delivery, Guard};
 use super::outbox::OfferId;
 use super::peer::Peer;
 
-/// Goes with the message through the session of a member, and answers when the last copy is dropped: that is when the client has
-/// acknowledged the message, or when it is lost for a reason that another member would not mend.
+/// Accompanies a message through a member's session, and sends the response when the last clone is dropped.
+/// That happens when the client acknowledges the message, or when the message is lost for a reason that
+/// trying another member would not fix.
 #[derive(Clone)]
 pub(crate) struct Receipt(Arc<Pending>);
 
 struct Pending {
     peer: Arc<Peer>,
     offer: OfferId,
-    /// Of the process that made the offer: a later one would take the number for its own.
+    /// The process that made the offer. A later process would mistake the offer id for one of its own.
     process: u64,
     is_refused: AtomicBool,
 }
 
 impl Receipt {
-    /// `None`: the other node wants no answer.
+    /// Returns `None` if the peer wants no response.
     pub(crate) fn new(peer: &Arc<Peer>, offer: OfferId) -> Option<Receipt> {
         if offer == OfferId::default() {
             return None;
@@ -32,7 +33,7 @@ impl Receipt {
         Some(Receipt(Arc::new(Pending { peer: peer.clone(), offer, process, is_refused })))
     }
 
-    /// That of a message on its way to a member.
+    /// Returns the receipt attached to a delivery, if any.
     pub(crate) fn of(delivery: &Delivery) -> Option<Receipt> {
         delivery.guard().and_then(|guard| guard.0.clone().downcast().ok()).map(Receipt)
     }
@@ -41,7 +42,7 @@ impl Receipt {
         Guard(self.0)
     }
 
-    /// No member here takes it.
+    /// Records that no local member accepts the message.
     pub(crate) fn refuse(&self) {
         self.0.is_refused.store(true, Ordering::Relaxed);
     }

@@ -1,5 +1,8 @@
-//! TLS between broker nodes: each knows the others by the fingerprint of their certificate, which the control plane has told it.
-//! What else is in a certificate does not matter: those of operators may be for clients only, and none names an address.
+//! TLS between broker nodes. Nodes authenticate each other by certificate fingerprints from the control
+//! plane.
+//!
+//! The rest of a certificate is ignored: operator-issued ones may be valid only for client authentication,
+//! and none contains an address.
 
 use std::sync::Arc;
 
@@ -17,10 +20,10 @@ use rustls::{
     SignatureScheme,
 };
 
-/// What HTTP/2 is called in ALPN.
+/// The ALPN identifier of HTTP/2.
 const HTTP_2: &[u8] = b"h2";
 
-/// Who this node is towards others.
+/// The certificate and key that this node presents to its peers.
 pub(crate) struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -42,7 +45,7 @@ impl Credentials {
         Ok(Credentials { chain: chain.into_iter().map(CertificateDer::from).collect(), key, provider })
     }
 
-    /// Accepts the nodes that are in the view.
+    /// Builds a server configuration that accepts the nodes in the view.
     pub(super) fn server(&self, view: Arc<ArcSwap<View>>) -> Result<ServerConfig, Error> {
         let known =
             move |fingerprint: &Fingerprint| view.load().peers().any(|peer| peer.fingerprint == *fingerprint);
@@ -51,12 +54,12 @@ impl Credentials {
             .with_client_cert_verifier(Arc::new(ByFingerprint::new(&self.provider, known)))
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
         config.alpn_protocols = vec![HTTP_2.to_vec()];
-        // A resumed handshake asks no verifier.
+        // Disable resumption, which would bypass the verifier.
         config.send_tls13_tickets = 0;
         Ok(config)
     }
 
-    /// Connects to one node.
+    /// Builds a client configuration that accepts only `peer`.
     pub(super) fn client(&self, peer: Fingerprint) -> Result<ClientConfig, Error> {
         let verifier =
             ByFingerprint::new(&self.provider, move |fingerprint: &Fingerprint| *fingerprint == peer);
@@ -70,7 +73,7 @@ impl Credentials {
     }
 }
 
-/// Knows certificates by their fingerprint, and checks that the peer has the key.
+/// Verifies certificates by fingerprint, and checks that the peer holds the private key.
 struct ByFingerprint<F> {
     is_known: F,
     algorithms: WebPkiSupportedAlgorithms,
@@ -96,7 +99,7 @@ impl<F> std::fmt::Debug for ByFingerprint<F> {
     }
 }
 
-/// Only TLS 1.3 is spoken.
+/// Only TLS 1.3 is supported.
 fn no_tls12<T>() -> Result<T, Error> {
     Err(Error::General("TLS 1.2 is not spoken between broker nodes".to_owned()))
 }

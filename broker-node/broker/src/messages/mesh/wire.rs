@@ -1,15 +1,16 @@
-//! How items stand in frames, version 1. Numbers are big-endian.
+//! The encoding of items in frames, version 1. Integers are big-endian.
 //!
-//! | item | its first byte | what follows |
+//! | item | first byte | body |
 //! |---|---|---|
-//! | tenant of the messages that follow in this frame | 1 | length (1 byte), name |
-//! | message | 2 | 1 if it is for whoever subscribes, else 0; number of offers (1 byte), offers; length (4 bytes), [`Message`] |
-//! | filter | 3 | tenant, shape, hash (8, 4, 8 bytes), what was wanted and what is (1 byte each) |
-//! | group | 4 | tenant, shape, hash, group (8 bytes), members before and now (4 bytes each) |
-//! | settled offer | 5 | offer (8 bytes), 1 if it was taken, else 0 |
-//! | where the next message stands in the replicated log, which retains it | 6 | position (8 bytes) |
+//! | tenant of the following messages in this frame | 1 | length (1 byte), name |
+//! | message | 2 | flag, offer count (1 byte each), offers, length (4 bytes), [`Message`] |
+//! | filter | 3 | tenant, shape, hash (8, 4, 8 bytes), old and new interest (1 byte each) |
+//! | group | 4 | tenant, shape, hash, group (8 bytes), old and new members (4 bytes each) |
+//! | settled offer | 5 | offer id (8 bytes), 1 if it was accepted, else 0 |
+//! | position of the next message, which the message log retains | 6 | position (8 bytes) |
 //!
-//! An offer is a group, a publisher and its own number, 8 bytes each.
+//! A message's flag is 1 if it is for non-shared subscriptions, else 0. An offer consists of a group, a
+//! publisher and an offer id, 8 bytes each.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use revoq_credentials::TenantName;
@@ -26,13 +27,13 @@ const MESSAGE: u8 = 2;
 const FILTER: u8 = 3;
 const GROUP: u8 = 4;
 const SETTLED: u8 = 5;
-/// Only between nodes that know the log: older ones don't know this kind.
+/// Sent only between nodes that support the message log. Older nodes do not know this item kind.
 const POSITION: u8 = 6;
-/// Bytes of a message before its offers, and of each of those.
+/// The fixed overhead of a message in bytes. Each offer adds `OFFER_SIZE`.
 const MESSAGE_HEAD: usize = 7;
 const OFFER_SIZE: usize = 24;
 
-/// Why items cannot be read.
+/// An error in decoding items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
     #[error("items end within one")]
@@ -51,16 +52,16 @@ impl From<TryGetError> for Fault {
     }
 }
 
-/// Writes items one after the other.
+/// Encodes a sequence of items.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     items: BytesMut,
-    /// That of the last message, and the clock by which all of them were received.
+    /// The tenant of the last message, and the epoch used for all receive times in this batch.
     context: Option<(TenantName, Epoch)>,
 }
 
 impl Writer {
-    /// Bytes that were written.
+    /// The number of bytes written.
     pub(super) fn len(&self) -> usize {
         self.items.len()
     }
@@ -117,7 +118,7 @@ fn count(offers: &[Offer]) -> u8 {
     u8::try_from(offers.len()).expect("whoever makes them sees to that")
 }
 
-/// Writes one line of interest.
+/// Encodes one interest notice.
 pub(super) fn put_notice(notice: &Notice, out: &mut BytesMut) {
     let put_key = |kind: u8, key: &FilterKey, out: &mut BytesMut| {
         out.put_u8(kind);
@@ -140,11 +141,11 @@ pub(super) fn put_notice(notice: &Notice, out: &mut BytesMut) {
     }
 }
 
-/// Reads items one after the other. After a fault the rest is worth nothing.
+/// Decodes a sequence of items. After an error, the remaining items are meaningless.
 pub(super) struct Reader {
     items: Bytes,
     tenant: Option<TenantName>,
-    /// Of the next message.
+    /// The log position of the next message.
     position: Position,
     now: Tick,
     epoch: Epoch,

@@ -1,4 +1,4 @@
-//! Retained messages in the memory of this node: they end with it.
+//! An in-memory store of retained messages. They are lost when the node stops.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use revoq_session::{Delivery, Message, Tick};
 use super::{Cursor, RetainedStore};
 use crate::config::Limits;
 
-/// Within `retained_messages_max` and `retained_bytes_max`.
+/// A store bounded by `retained_messages_max` and `retained_bytes_max`.
 pub(crate) struct MemoryStore {
     inner: RwLock<Inner>,
     messages_max: usize,
@@ -20,12 +20,12 @@ pub(crate) struct MemoryStore {
 #[derive(Default)]
 struct Inner {
     messages: Retained<Arc<Message>>,
-    /// Of topics, properties and payloads.
+    /// The total size of topics, properties and payloads.
     bytes: usize,
 }
 
 impl MemoryStore {
-    /// Without any message yet.
+    /// Creates an empty store.
     pub(crate) fn new(limits: &Limits) -> MemoryStore {
         MemoryStore {
             inner: RwLock::default(),
@@ -34,7 +34,7 @@ impl MemoryStore {
         }
     }
 
-    /// Takes out those that are expired still.
+    /// Removes the messages of these topics, if they are still expired.
     fn forget(&self, topics: &[Topic], now: Tick) {
         if topics.is_empty() {
             return;

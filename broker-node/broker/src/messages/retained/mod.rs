@@ -1,4 +1,4 @@
-//! What publishers of a tenant left for those who subscribe later (RETAIN, MQTT 5.0 section 3.3.1.3).
+//! A tenant's retained messages (MQTT 5.0 section 3.3.1.3).
 
 mod memory;
 
@@ -10,32 +10,35 @@ use revoq_session::{Delivery, Message, StreamId, SubscriptionTerms, Tick};
 
 pub(crate) use memory::MemoryStore;
 
-/// The last message with RETAIN of each topic of one tenant, unless the replicated log has it: that is read by pages.
+/// Stores the last retained message of each topic of one tenant. Messages that the message log retains are
+/// read from there instead, in pages.
 ///
-/// No call waits: packets are being handled.
+/// No method may block, because they are called while packets are handled.
 pub(crate) trait RetainedStore: Send + Sync {
-    /// Keeps a message in the place of the one before; one without payload takes that out. False if there is no room: that too
-    /// takes it out, so that what is retained is never older than what was published.
+    /// Replaces the topic's retained message, or deletes it if the payload is empty.
+    ///
+    /// Returns `false` if the store is full. The previous message is deleted even then, so a retained message
+    /// is never older than the last one published.
     fn keep(&self, message: &Message) -> bool;
 
-    /// The next deliveries of a cursor that are not expired, in order of their topics, at most `count`, and one where that is
-    /// zero. False with the last.
+    /// Appends the cursor's next unexpired deliveries to `out`, in topic order. Reads at most `count`, or one
+    /// if `count` is zero. Returns `false` once the end is reached.
     fn read(&self, cursor: &mut Cursor, now: Tick, count: usize, out: &mut Vec<Delivery>) -> bool;
 
-    /// Messages, and bytes of their topics, properties and payloads.
+    /// Returns the number of messages, and the total bytes of their topics, properties and payloads.
     fn len(&self) -> (usize, usize);
 }
 
-/// Makes the store of a tenant.
+/// Creates the store for a tenant.
 pub(crate) type NewStore = Box<dyn Fn(&TenantName) -> Box<dyn RetainedStore> + Send + Sync>;
 
-/// How far a new subscription has come through what is retained.
+/// A new subscription's progress through the retained messages.
 #[derive(Debug)]
 pub(crate) struct Cursor {
     pub(crate) filter: TopicFilter,
     terms: SubscriptionTerms,
     after: Option<Topic>,
-    /// It goes through the replicated log, and not through a store of this node.
+    /// Whether it reads from the message log rather than a local store.
     pub(crate) is_logged: bool,
 }
 
@@ -44,7 +47,7 @@ impl Cursor {
         Cursor { filter, terms, after: None, is_logged: false }
     }
 
-    /// One that goes through the replicated log.
+    /// Creates a cursor that reads from the message log.
     pub(crate) fn logged(filter: TopicFilter, terms: SubscriptionTerms) -> Cursor {
         Cursor { is_logged: true, ..Cursor::new(filter, terms) }
     }
@@ -54,17 +57,17 @@ impl Cursor {
         self.after.as_ref()
     }
 
-    /// A page of the log was read up to here.
+    /// Advances the cursor after a page was read from the log.
     pub(crate) fn advance(&mut self, after: Topic) {
         self.after = Some(after);
     }
 
-    /// A message that the log retains.
+    /// Builds the delivery for a retained message from the log.
     pub(crate) fn delivery(&self, message: &Arc<Message>) -> Delivery {
         Delivery::retained(message, &self.terms)
     }
 
-    /// Where its messages go.
+    /// The stream on which its messages are delivered.
     pub(crate) fn stream(&self) -> StreamId {
         self.terms.stream
     }

@@ -1,5 +1,5 @@
-//! Sessions that the replicated log keeps. This node sees to it that a client has one connection here; the log, that it has one
-//! anywhere.
+//! Sessions stored in the message log. This node ensures that a client has one local connection, and the log
+//! ensures that it has one in the whole cluster.
 
 use std::sync::Arc;
 
@@ -15,14 +15,15 @@ use crate::messages::shard::{Continued, Held, NotHeld, WillReport, Wish};
 use crate::messages::subscriptions::is_touched;
 
 impl Sessions {
-    /// The settings may have changed: where the log keeps sessions, it is reached before the first client comes.
+    /// Called when the settings may have changed. If sessions are replicated, connects to the log before the
+    /// first client arrives.
     pub(crate) fn prepare(&self) {
         if self.view.load().settings().sessions == Keeping::Replicated {
             self.shard.begin_to_listen();
         }
     }
 
-    /// As [`Sessions::claim`], where the log keeps sessions. One that this node has kept so far ends.
+    /// Like [`Sessions::claim`], for replicated sessions. Ends any session that this node stored locally.
     pub(crate) async fn claim_logged(
         &self,
         entry: &Arc<Entry>,
@@ -53,7 +54,7 @@ impl Sessions {
     ) -> Result<(Subscriptions, Option<Box<SessionState>>), NotHeld> {
         let mut held = self.shard.claim(entry, &wish).await?;
         let mut continued = held.begin().await?;
-        // The client's names for topics may have changed while it was away.
+        // The client's topic maps may have changed while it was offline.
         let names = rights.topic_maps();
         let is_renamed = |(subscribed, _): &Continued| {
             subscribed.iter().any(|of| is_touched((&of.filter, &of.terms), names, names))
@@ -75,8 +76,8 @@ impl Sessions {
         Ok((subscriptions, Some(state)))
     }
 
-    /// The rest of [`Sessions::detach`]. What becomes of the session and of the will is up to the log; a session whose subscriptions
-    /// mean something else by now ends.
+    /// Completes [`Sessions::detach`] for a replicated session. The log decides what happens to the session
+    /// and the will. A session ends if its subscriptions have changed meaning.
     pub(super) fn detach_logged(
         &self,
         entry: &Arc<Entry>,
@@ -96,9 +97,9 @@ impl Sessions {
             held.leave(state.unacknowledged());
         }
         held.end(if is_meaningless { 0 } else { expiry_s }, will, streams_opened);
-        // Behind that: whoever has the client id next comes after it in the log.
+        // Release only now, so that the next claim of this client id follows the detach in the log.
         self.store.release(entry);
-        // What waits in the log goes to other members by itself. This is what came by way of broker nodes.
+        // The log redistributes its own queued messages to other members. These came through broker nodes.
         let waiting = reason.session.into_iter().flat_map(|state| state.into_transferable());
         let unread = entry.mailbox.close();
         let transferable: Vec<Delivery> =

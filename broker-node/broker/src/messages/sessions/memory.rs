@@ -1,4 +1,4 @@
-//! Sessions in the memory of this node: they end with it.
+//! An in-memory session store. Its sessions are lost when the node stops.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, RandomState};
@@ -19,25 +19,28 @@ use crate::access::{Entry, Shut};
 use crate::clock;
 
 const SHARDS: usize = 64;
-/// A connection that was taken over leaves as soon as its client's last words are handled, well within this.
+/// How long a claim waits for the previous connection. After a takeover, that connection closes as soon as
+/// its last packets are handled, which is well within this time.
 const CLAIM_PATIENCE: Duration = Duration::from_secs(5);
-/// Delays and expiry are in seconds: what is due within so short a time is taken together.
+/// Will delays and session expiry are in seconds, so deadlines this close together are handled as one batch.
 const DUE_WAIT_MIN: Duration = Duration::from_millis(50);
-/// Timers stand still while the machine is suspended.
+/// Limits each wait, because timers do not advance while the machine is suspended.
 const DUE_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Where the replicated log keeps sessions, two devices with one client id do not disturb each other.
+/// For replicated sessions the key includes the device, so two devices with the same client id do not
+/// conflict.
 type Key = (TenantName, Option<DeviceName>, ClientId);
 type ByFingerprint = Mutex<HashMap<Fingerprint, HashSet<Key>>>;
 
-/// Client ids by tenant, sharded; an index of the sessions of each credential that is sharded by itself.
+/// Client ids by tenant, sharded, with a separately sharded index of sessions by credential.
 pub(crate) struct MemoryStore {
     hasher: RandomState,
     shards: [Mutex<Shard>; SHARDS],
     by_fingerprint: [ByFingerprint; SHARDS],
     away: AtomicUsize,
     away_max: usize,
-    /// When the first is due, boot clock milliseconds; `u64::MAX`: none will. [`SessionStore::due`] is told of earlier ones.
+    /// The earliest deadline in boot clock milliseconds, or `u64::MAX` if there is none.
+    /// [`SessionStore::due`] is woken when an earlier one is added.
     next_due: AtomicU64,
     earlier: Notify,
 }
@@ -45,14 +48,14 @@ pub(crate) struct MemoryStore {
 #[derive(Default)]
 struct Shard {
     holders: HashMap<Key, Holder>,
-    /// When something is to be done about a session of a client that is away.
+    /// The next deadline of each offline session.
     due: BTreeSet<(u64, Key)>,
 }
 
 enum Holder {
     Here {
         entry: Arc<Entry>,
-        /// Connections that want the session: dropped when it is there, or gone.
+        /// Connections waiting for the session. The senders are dropped when it becomes available or ends.
         waiting: Vec<oneshot::Sender<()>>,
     },
     Away(Box<Away>),
@@ -60,7 +63,7 @@ enum Holder {
 
 enum Attempt {
     Done(Before),
-    /// The connection that has the session is to leave first.
+    /// The connection that holds the session must close first.
     Wait {
         took_over: bool,
         left: oneshot::Receiver<()>,
@@ -68,7 +71,7 @@ enum Attempt {
 }
 
 impl MemoryStore {
-    /// Keeps at most so many sessions of clients that are away.
+    /// Creates a store for at most `away_max` offline sessions.
     pub(crate) fn new(away_max: usize) -> MemoryStore {
         MemoryStore {
             hasher: RandomState::new(),
@@ -97,7 +100,8 @@ impl MemoryStore {
         }
     }
 
-    /// A connection of the same device that began while this node kept sessions is to leave first.
+    /// Cuts a connection of the same device that started while sessions were stored locally. It must close
+    /// first.
     fn oust(&self, entry: &Arc<Entry>) -> Option<Attempt> {
         if entry.keeping == Keeping::Node || entry.principal.device.is_none() {
             return None;
@@ -132,7 +136,7 @@ impl MemoryStore {
         Attempt::Done(before)
     }
 
-    /// Whose sessions are kept: those of one credential, or all.
+    /// Returns the keys of the offline sessions of one credential, or of all credentials.
     fn keys(&self, of: Option<&Fingerprint>) -> Vec<Key> {
         match of {
             Some(of) => self.fingerprint_shard(of).lock().get(of).into_iter().flatten().cloned().collect(),
@@ -140,7 +144,7 @@ impl MemoryStore {
         }
     }
 
-    /// Takes out a session of a client that is away, if it `ends`.
+    /// Removes an offline session if `ends` returns `true` for it.
     fn take(&self, key: &Key, ends: impl Fn(&Away) -> bool) -> Option<Away> {
         let mut shard = self.shard(key).lock();
         let Some(Holder::Away(away)) = shard.holders.get(key) else { return None };
@@ -154,7 +158,7 @@ impl MemoryStore {
         Some(*away)
     }
 
-    /// It is not among the kept ones any more.
+    /// Removes a session from the offline count and the credential index.
     fn forget(&self, away: &Away, key: &Key) {
         self.away.fetch_sub(1, Ordering::Relaxed);
         for fingerprint in away.principal.fingerprints() {
@@ -177,14 +181,14 @@ impl MemoryStore {
             let next = self.next_due.load(Ordering::SeqCst);
             let longest = if next == u64::MAX { Duration::MAX } else { DUE_WAIT_MAX };
             let wait = Duration::from_millis(next.saturating_sub(now)).clamp(DUE_WAIT_MIN, longest);
-            // Either way it is looked again.
+            // Check again, whether notified or timed out.
             let _ = timeout(wait, self.earlier.notified()).await;
         }
     }
 
-    /// What has become due at `now`. When the next will is in `next_due`.
+    /// Takes everything that is due at `now`, and stores the next deadline in `next_due`.
     fn take_due(&self, now: u64) -> Vec<Due> {
-        // First: what is kept from now on makes itself known.
+        // Reset first, so that a session stored during the scan records its own deadline.
         self.next_due.store(u64::MAX, Ordering::SeqCst);
         let (mut due, mut next) = (Vec::new(), u64::MAX);
         for shard in &self.shards {
@@ -199,7 +203,7 @@ impl MemoryStore {
         due
     }
 
-    /// What is to be done about a session whose moment has come.
+    /// Handles a session whose deadline has passed.
     fn act(&self, shard: &mut Shard, key: Key, now: u64) -> Option<Due> {
         let Some(Holder::Away(away)) = shard.holders.get_mut(&key) else { return None };
         if away.expires <= now {
@@ -234,14 +238,15 @@ impl SessionStore for MemoryStore {
         let Some(holder) = shard.holders.get_mut(&key).filter(|holder| holder.is(entry)) else {
             return Err(NotKept { away, is_full: false });
         };
-        // One that its client waits for is not away for long.
+        // The limit does not apply if the client is already reconnecting: the session will not stay offline
+        // long.
         if self.away.fetch_add(1, Ordering::Relaxed) >= self.away_max && !holder.is_awaited() {
             self.away.fetch_sub(1, Ordering::Relaxed);
             shard.holders.remove(&key);
             return Err(NotKept { away, is_full: true });
         }
         let (fingerprints, due) = (away.principal.fingerprints(), away.due());
-        // Those that wait for the session try again.
+        // This drops the senders, so connections waiting for the session retry.
         *holder = Holder::Away(away);
         for fingerprint in fingerprints {
             self.fingerprint_shard(&fingerprint).lock().entry(fingerprint).or_default().insert(key.clone());
@@ -301,7 +306,7 @@ impl Holder {
         matches!(self, Holder::Here { entry: holder, .. } if Arc::ptr_eq(holder, entry))
     }
 
-    /// Does another connection wait for the session?
+    /// Whether another connection is waiting for the session.
     fn is_awaited(&self) -> bool {
         matches!(self, Holder::Here { waiting, .. } if waiting.iter().any(|tell| !tell.is_closed()))
     }

@@ -1,5 +1,5 @@
-//! One client, one session (MQTT 5.0 section 3.1.4): who holds a client id on this node, and the sessions of clients that
-//! are away.
+//! One session per client (MQTT 5.0 section 3.1.4). Tracks which connection holds each client id on this
+//! node, and the sessions of offline clients.
 
 mod logged;
 mod memory;
@@ -22,10 +22,11 @@ pub(crate) use store::{Away, Busy, SessionStore, Waiting};
 use store::{Before, DelayedWill, Due};
 use wills::{FiredWill, Wills};
 
-/// Begins sessions, goes on with them, keeps them while their clients are away, and ends them.
+/// Starts, resumes and ends sessions, and stores them while their clients are offline.
 ///
-/// **Keep, then judge.** A session is kept first, and only then looked at by the view, whether its credential was revoked; an
-/// event is applied to the view first, and only then are sessions discarded. So one of the two sees the other.
+/// **Store, then check.** A session is stored first, and only then checked against the view for a revoked
+/// credential. An event is applied to the view first, and only then are sessions discarded. So at least one
+/// of the two sees the other.
 pub(crate) struct Sessions {
     store: Box<dyn SessionStore>,
     router: Arc<Router>,
@@ -47,8 +48,11 @@ impl Sessions {
         Sessions { store, router, view, metrics, shard, wills }
     }
 
-    /// Makes a registered connection the one of its client id; the one before is cut, and has left when this returns. What is
-    /// kept of the session comes back, or a new one begins: also where the client means something else by its subscriptions now.
+    /// Assigns the client id to a registered connection. The previous connection is cut, and has closed when
+    /// this returns.
+    ///
+    /// Resumes the stored session or starts a new one. A new one also starts if the stored subscriptions have
+    /// changed meaning.
     pub(crate) async fn claim(
         &self,
         entry: &Arc<Entry>,
@@ -81,7 +85,7 @@ impl Sessions {
         Ok((Subscriptions::new(space, &entry.client_id, rights), None))
     }
 
-    /// The connection has ended: its session waits for its client, or ends too.
+    /// Handles the end of a connection: its session is either stored or ended.
     pub(crate) fn detach(
         &self,
         entry: &Arc<Entry>,
@@ -100,7 +104,7 @@ impl Sessions {
         }
     }
 
-    /// The session ends with the connection.
+    /// Ends a session together with its connection.
     pub(crate) fn end(
         &self,
         entry: &Arc<Entry>,
@@ -112,12 +116,12 @@ impl Sessions {
         if let Some(will) = will {
             self.wills.fire(FiredWill::new((&entry.principal, &entry.client_id), &subscriptions, will));
         }
-        // After the will, which precedes the next connection of this client id.
+        // Release after the will, which must precede the next connection with this client id.
         self.store.release(entry);
         subscriptions.end(transferable.into_iter().chain(unread));
     }
 
-    /// The session waits for its client.
+    /// Stores the session until its client reconnects.
     fn keep(
         &self,
         entry: &Arc<Entry>,
@@ -147,7 +151,7 @@ impl Sessions {
             }
             not_kept.away.end(&self.wills);
         }
-        // Kept, then judged: an event that came in between has found it, or is seen here.
+        // Store, then check: a concurrent event has either found the session or is visible here.
         if self.ends(&entry.principal) {
             for fingerprint in entry.principal.fingerprints() {
                 self.discard(Some(&fingerprint));
@@ -155,7 +159,8 @@ impl Sessions {
         }
     }
 
-    /// Ends the sessions of clients that are away and whose credential is gone for good: of one credential, or of all.
+    /// Ends the offline sessions whose credential is permanently invalid. Checks one credential, or all if
+    /// `of` is `None`.
     pub(crate) fn discard(&self, of: Option<&Fingerprint>) {
         let revision = self.view.load().revision().0;
         for away in self.store.discard(of, &|principal| self.ends(principal)) {
@@ -165,7 +170,7 @@ impl Sessions {
         }
     }
 
-    /// Does what time brings for sessions whose clients are away: wills, and the end. Never returns.
+    /// Publishes delayed wills and expires offline sessions as they become due. Never returns.
     pub(crate) async fn run(&self) {
         tokio::join!(self.expire(), self.wills.run());
     }
@@ -184,12 +189,12 @@ impl Sessions {
         }
     }
 
-    /// Counts sessions of clients that are away: of one credential, or of all, those that are meant.
+    /// Counts the offline sessions that match `is_meant`, for one credential or for all.
     pub(crate) fn count(&self, of: Option<&Fingerprint>, is_meant: &dyn Fn(&Away) -> bool) -> Waiting {
         self.store.count(of, is_meant)
     }
 
-    /// Client ids that connections hold, and sessions of clients that are away.
+    /// Returns the number of client ids held by connections, and the number of offline sessions.
     pub(crate) fn len(&self) -> (usize, usize) {
         self.store.len()
     }

@@ -1,4 +1,4 @@
-//! What keeps sessions while their clients are away.
+//! Storage for the sessions of offline clients.
 
 use std::sync::Arc;
 
@@ -11,110 +11,111 @@ use super::wills::{FiredWill, Wills};
 use crate::access::Entry;
 use crate::messages::Subscriptions;
 
-/// Where client ids are claimed, and sessions are while their clients are away, unless the replicated log keeps them: see
+/// Tracks client id claims and stores offline sessions. For sessions in the message log, see
 /// [`shard`](crate::messages::shard).
 pub(crate) trait SessionStore: Send + Sync {
-    /// Gives the client id of a registered connection to it. The one that had it is cut, and has left when this returns: what its
-    /// client sent before comes before everything of the new one. With `clean_start`, and for another device, the session ends.
+    /// Assigns the client id to a registered connection. The previous holder is cut, and has closed when this
+    /// returns, so everything that it sent precedes the new connection's packets. The existing session ends
+    /// if `clean_start` is set or the device differs.
     fn claim<'a>(&'a self, entry: &'a Arc<Entry>, clean_start: bool) -> BoxFuture<'a, Result<Claimed, Busy>>;
 
-    /// The client is away from now on. Its session comes back where another connection has the client id, or where there are
-    /// too many sessions: then it ends.
+    /// Stores the session of a client that has gone offline. If another connection holds the client id, or
+    /// there are too many sessions, the session is returned in the error and must end.
     fn keep(&self, entry: &Arc<Entry>, away: Box<Away>) -> Result<(), NotKept>;
 
-    /// Takes the client id back, unless another connection has claimed it since.
+    /// Releases the client id, unless another connection has claimed it since.
     fn release(&self, entry: &Arc<Entry>);
 
-    /// Takes out the sessions that end: of one credential, or of all, those whose principal `ends`.
+    /// Removes and returns the sessions whose principal matches `ends`, for one credential or for all.
     fn discard(&self, of: Option<&Fingerprint>, ends: &dyn Fn(&Principal) -> bool) -> Vec<Away>;
 
-    /// Counts sessions of clients that are away: of one credential, or of all, those that are meant.
+    /// Counts the offline sessions that match `is_meant`, for one credential or for all.
     fn count(&self, of: Option<&Fingerprint>, is_meant: &dyn Fn(&Away) -> bool) -> Waiting;
 
-    /// Waits until something has become due, and takes it out. Nobody else waits.
+    /// Waits until a will or an expiry is due, and takes it. Only one task may call this.
     fn due(&self) -> BoxFuture<'_, Vec<Due>>;
 
-    /// Client ids that connections hold, and sessions of clients that are away.
+    /// Returns the number of client ids held by connections, and the number of offline sessions.
     fn len(&self) -> (usize, usize);
 }
 
-/// A session whose client is away. Its place in the router stays, and takes what comes.
+/// The session of an offline client. It keeps its slot in the router and continues to queue messages.
 pub(crate) struct Away {
     pub(crate) principal: Principal,
     pub(crate) client_id: ClientId,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) will: Option<DelayedWill>,
-    /// When it ends, boot clock milliseconds; `u64::MAX` is never.
+    /// The expiry time in boot clock milliseconds. `u64::MAX` means never.
     pub(crate) expires: u64,
 }
 
-/// A will that is published unless the client is back before (section 3.1.3.2.2).
+/// A will that is published unless the client reconnects first (section 3.1.3.2.2).
 pub(crate) struct DelayedWill {
     pub(crate) message: Arc<Message>,
     /// Boot clock milliseconds.
     pub(crate) due: u64,
 }
 
-/// What came of a claim.
+/// The result of a claim.
 pub(crate) struct Claimed {
-    /// A live session was cut for it.
+    /// Whether a live connection was taken over.
     pub(crate) took_over: bool,
     pub(crate) before: Before,
 }
 
-/// The session that the client id had.
+/// The previous session of the client id.
 pub(crate) enum Before {
     Nothing,
-    /// It goes on.
+    /// The session is resumed.
     Resumed(Box<Away>),
-    /// It ends here.
+    /// The session must end.
     Ended(Box<Away>),
 }
 
-/// The connection that holds the client id did not leave in time.
+/// The connection that holds the client id did not close in time.
 #[derive(Debug)]
 pub(crate) struct Busy;
 
-/// A session that ends because it is not kept.
+/// A session that could not be stored and must end.
 pub(crate) struct NotKept {
     pub(crate) away: Box<Away>,
-    /// Too many are kept.
+    /// Whether the session limit was reached.
     pub(crate) is_full: bool,
 }
 
-/// Sessions of clients that are away, and the messages that wait in them.
+/// Counts of offline sessions and their queued messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Waiting {
     pub(crate) sessions: u64,
     pub(crate) messages: u64,
 }
 
-/// What time brings.
+/// A delayed will or session expiry that is due.
 pub(crate) enum Due {
     Will(Box<FiredWill>),
     Expired(Box<Away>),
 }
 
 impl Away {
-    /// Does a client that shows this get this session? A client id alone does not prove who it is: it must be the same device,
-    /// by whichever of its credentials, or neither of the two showed anything.
+    /// Whether `principal` may resume this session. A client id alone does not prove identity: it must be the
+    /// same device, with any of its credentials, or both clients must be anonymous.
     pub(super) fn is_of(&self, principal: &Principal) -> bool {
         let Principal { tenant, device, .. } = &self.principal;
         (tenant, device) == (&principal.tenant, &principal.device)
     }
 
-    /// When something is to be done about it, boot clock milliseconds.
+    /// The next deadline, for the will or the expiry, in boot clock milliseconds.
     pub(super) fn due(&self) -> u64 {
         self.will.as_ref().map_or(u64::MAX, |will| will.due).min(self.expires)
     }
 
-    /// Takes its will out, which is due.
+    /// Takes the will once it is due.
     pub(super) fn take_will(&mut self) -> Option<FiredWill> {
         let will = self.will.take()?;
         Some(FiredWill::new((&self.principal, &self.client_id), &self.subscriptions, will.message))
     }
 
-    /// The session ends: its will does not wait any longer ([MQTT-3.1.2-8]).
+    /// Ends the session, and fires its delayed will immediately ([MQTT-3.1.2-8]).
     pub(super) fn end(mut self, wills: &Wills) {
         if let Some(will) = self.take_will() {
             wills.fire(will);

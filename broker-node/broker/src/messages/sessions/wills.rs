@@ -1,7 +1,7 @@
 //! Authorizes wills when they fire on this node.
 //!
-//! The view decides, as it does for a PUBLISH. A fence completes without this node only after its lease and grace have run out, so
-//! until then the view is no older than any completed fence.
+//! The view decides, as it does for a PUBLISH. A fence completes without this node only after its lease and
+//! grace have run out, so until then the view is no older than any completed fence.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ use crate::messages::shard::{Shard, WillReport};
 use crate::messages::{Publisher, Space, Subscriptions};
 use crate::metrics::Metrics;
 
-/// Between two attempts to decide the postponed wills.
+/// The delay between attempts to decide the postponed wills.
 const RETRY: Duration = Duration::from_millis(200);
-/// Concurrent look-ups for postponed wills.
+/// The maximum number of concurrent lookups for postponed wills.
 const LOOKUPS_MAX: usize = 16;
 
 type Key = (TenantName, ClientId);
@@ -34,15 +34,15 @@ type Key = (TenantName, ClientId);
 pub(super) struct Wills {
     access: Arc<Access>,
     metrics: Arc<Metrics>,
-    /// Wills that wait for a lease or for a look-up. A client id has at most one, and clients that would add more cannot connect
-    /// meanwhile, so the limits on connections and sessions bound it.
+    /// Wills waiting for a lease or a lookup. A client id has at most one, and clients that would add more
+    /// cannot connect meanwhile, so the connection and session limits bound this map.
     postponed: Mutex<HashMap<Key, FiredWill>>,
-    /// Written under the lock. It spares every CONNECT that lock.
+    /// Written under the `postponed` lock. Lets CONNECT skip that lock when nothing is postponed.
     has_postponed: AtomicBool,
     wake: Notify,
 }
 
-/// A will that is due, and the client that left it.
+/// A will that is due, and the client that set it.
 pub(crate) struct FiredWill {
     principal: Principal,
     client_id: ClientId,
@@ -74,7 +74,8 @@ impl FiredWill {
         }
     }
 
-    /// [`WillDenial::Undecidable`]: the policies need details of the client that were not looked up.
+    /// Fails with [`WillDenial::Undecidable`] if the policies need client details that have not been looked
+    /// up.
     fn authorize(&mut self, view: &View) -> Result<(), WillDenial> {
         let is_admitted = view.verdict(&self.principal, clock::now().millis()) == Verdict::Allow;
         will::check(view, &self.principal.tenant, self.message.topic(), Some(is_admitted))?;
@@ -88,7 +89,7 @@ impl FiredWill {
         Ok(())
     }
 
-    /// Its expiry interval begins now (MQTT 5.0 section 3.1.3.2.4).
+    /// Publishes the will. Its expiry interval starts now (MQTT 5.0 section 3.1.3.2.4).
     fn publish(&self) {
         let message = Arc::new(self.message.received_at(clock::tick(clock::now())));
         self.space.show(&message, Some((&self.principal, &self.client_id)));
@@ -107,7 +108,7 @@ impl Wills {
         if self.decide(&mut will).is_ok() {
             return;
         }
-        // Its place in the router may be another client's by then.
+        // Its router slot may belong to another client by then.
         will.publisher.target = None;
         let mut postponed = self.postponed.lock();
         if postponed.insert((will.principal.tenant.clone(), will.client_id.clone()), will).is_some() {
@@ -117,8 +118,8 @@ impl Wills {
         self.wake.notify_one();
     }
 
-    /// What to tell the message log about a will when its connection ends. The leader decides what this node cannot, and every will
-    /// that is delayed.
+    /// Builds the report on a will for the message log when its connection ends. The leader decides every
+    /// delayed will, and any will that this node cannot decide.
     pub(super) fn report(&self, mut will: FiredWill, is_delayed: bool, log: &Shard) -> WillReport {
         let now = clock::now();
         let (is_lapsed, lease_left) = (self.access.is_lapsed(now), self.access.freshness.left(now));
@@ -138,7 +139,8 @@ impl Wills {
         }
     }
 
-    /// Decides the postponed will of a client id that is claimed again, or drops it: it must not follow the new connection's messages.
+    /// Decides or drops the postponed will of a client id that is claimed again. The will must not be
+    /// published after the new connection's messages.
     pub(super) async fn settle(&self, entry: &Entry) {
         if self.has_postponed.load(Ordering::SeqCst) {
             let key = (entry.principal.tenant.clone(), entry.client_id.clone());
@@ -167,7 +169,7 @@ impl Wills {
     }
 
     fn decide(&self, will: &mut FiredWill) -> Result<(), Wait> {
-        // Before the view is read: the process may be paused in between.
+        // Check the lease before reading the view: the process may be paused in between.
         if self.access.is_lapsed(clock::now()) {
             return Err(Wait::Lease);
         }

@@ -1,4 +1,4 @@
-//! Which node gets what a shared subscription takes.
+//! Tests which node receives the messages of a shared subscription.
 
 use revoq_proto::v1::mesh_frame::Hello;
 
@@ -16,7 +16,7 @@ impl Inbound for Refused {
     }
 }
 
-/// A node that has heard of a member on each of these.
+/// Creates a mesh that knows of one group member on each listed node.
 fn with_members_on(listed: &[Listed]) -> (Mesh, Vec<Arc<Peer>>) {
     let mesh = Mesh::new(
         NodeId(1),
@@ -33,7 +33,7 @@ fn with_members_on(listed: &[Listed]) -> (Mesh, Vec<Arc<Peer>>) {
     (mesh, peers)
 }
 
-/// Ten messages, each to one node.
+/// Publishes ten messages, and checks that each goes to one node.
 fn publish(mesh: &Mesh, qos: QoS) {
     let draw = Draw { publisher: 0, random: 0 };
     for _ in 0..10 {
@@ -67,7 +67,7 @@ fn only_what_may_have_come_to_a_client_is_lost_with_its_node() {
         publish(&mesh, qos);
         link(&peers[0]);
         let mut cx = Context::from_waker(Waker::noop());
-        // Hello, and the messages.
+        // Send the hello and the messages.
         (0..2).for_each(|_| assert!(peers[0].sending.lock().poll_frame(&mut cx, 1).is_ready()));
         publish(&mesh, qos);
         let refused = Refused::default();

@@ -1,4 +1,4 @@
-//! Two nodes and a line between them that breaks at any moment, without sockets.
+//! Simulates two nodes, without sockets, over a link that can break at any moment.
 
 mod groups;
 mod wire;
@@ -14,14 +14,14 @@ use revoq_mqtt::{Publish as Packet, PublishProperties};
 
 use super::*;
 
-/// Always subscribed to.
+/// A filter that always has a subscriber.
 const ALWAYS: &str = "always/+";
-/// At most so many frames are on their way when the line is quiet again.
+/// The maximum number of frames that a link may take to become idle.
 const FRAMES_MAX: usize = 10_000;
-/// More than any test lets wait.
+/// More than any test queues.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The clients of a node: numbers of the messages that came.
+/// Stands in for a node's clients, and records the numbers of the messages received.
 #[derive(Default)]
 struct Clients(Mutex<Vec<u32>>);
 
@@ -36,16 +36,16 @@ impl Inbound for Clients {
     }
 }
 
-/// One end.
+/// One end of the link.
 struct Side {
     mesh: Mesh,
     clients: Clients,
-    /// The other node as the control plane names it, ...
+    /// The control plane's record of the other node.
     listed: Listed,
-    /// ... and as this one sees it.
+    /// This node's state for the other node.
     peer: Arc<Peer>,
     stream: u64,
-    /// What the other has said, and this one has not read.
+    /// Frames that the other node has sent and this one has not read yet.
     coming: VecDeque<MeshFrame>,
 }
 
@@ -64,14 +64,14 @@ impl Side {
         Side { mesh, clients, listed, peer, stream: 0, coming: VecDeque::new() }
     }
 
-    /// The other node counts as gone, and then it is back.
+    /// Removes the peer and adds it again.
     fn give_up(&mut self) {
         self.mesh.update(&self.clients, &mut [].iter());
         let listed = &mut [&self.listed].into_iter();
         self.peer = self.mesh.update(&self.clients, listed).pop().expect("it was forgotten");
     }
 
-    /// The next frame that leaves, if one is due.
+    /// Returns the next outgoing frame, if one is due.
     fn say(&self) -> Option<MeshFrame> {
         let mut cx = Context::from_waker(Waker::noop());
         match self.peer.sending.lock().poll_frame(&mut cx, self.stream) {
@@ -95,7 +95,7 @@ impl Side {
         self.mesh.unsubscribe(space().key, std::iter::once((&filter, Wants::EVERYTHING)));
     }
 
-    /// What comes out is [`Sent::room`].
+    /// Returns [`Sent::room`].
     fn publish(&self, topic: &str, number: u32) -> Option<Told> {
         let message = message(topic, QoS::AtLeastOnce, number.to_be_bytes().to_vec());
         let draw = Draw { publisher: 0, random: 0 };
@@ -108,7 +108,7 @@ impl Side {
     }
 }
 
-/// One that was received now.
+/// Creates a message with the current time as its receive time.
 pub(super) fn message(topic: &str, qos: QoS, payload: Vec<u8>) -> Arc<Message> {
     let publish = Packet {
         dup: false,
@@ -122,7 +122,7 @@ pub(super) fn message(topic: &str, qos: QoS, payload: Vec<u8>) -> Arc<Message> {
     Arc::new(Message::new(publish, clock::tick(clock::now())))
 }
 
-/// A node as the control plane names it.
+/// Creates the control plane's record of a node.
 fn listed(node: u64) -> Listed {
     Listed {
         node: NodeId(node),
@@ -138,23 +138,23 @@ fn space() -> SpaceName {
 
 #[derive(Clone, Debug)]
 enum Action {
-    /// To what is always subscribed to, or to what may be.
+    /// Publishes to a topic that always has a subscriber, or to one that only sometimes does.
     Publish {
         is_always: bool,
     },
     Subscribe,
     Unsubscribe,
-    /// So many frames leave here, and so many are read there.
+    /// One side sends `leave` frames, and the other reads `arrive` frames.
     Carry {
         is_back: bool,
         leave: u8,
         arrive: u8,
     },
-    /// What is on its way is lost, and a new stream begins.
+    /// In-flight frames are lost, and a new stream starts.
     Break,
-    /// The process that subscribes ends, and another takes its place.
+    /// The subscriber's process exits and is replaced.
     Restart,
-    /// One of them takes the other for dead for a moment.
+    /// One node briefly considers the other dead.
     GiveUp {
         is_subscriber: bool,
     },
@@ -175,16 +175,16 @@ fn give_up() -> impl proptest::strategy::Strategy<Value = Action> {
     any::<bool>().prop_map(|is_subscriber| Action::GiveUp { is_subscriber })
 }
 
-/// Publishers are on one side, and who subscribes is on the other.
+/// Two linked nodes, with publishers on one and subscribers on the other.
 struct Pair {
     from: Side,
     to: Side,
-    /// How many subscribe to what is not always subscribed to.
+    /// The number of subscribers to the filter that only sometimes has any.
     subscribed: usize,
-    /// Since the publishers' node has given up the other, it has not heard from it.
+    /// The publishing node has removed the peer and has not heard from it since.
     is_given_up: bool,
     published: u32,
-    /// Numbers of those that must come.
+    /// The numbers of the messages that must arrive.
     awaited: Vec<u32>,
 }
 
@@ -255,7 +255,7 @@ impl Pair {
         }
     }
 
-    /// Everything is said, and has come.
+    /// Exchanges frames until everything has been delivered.
     fn settle(&mut self) {
         for _ in 0..FRAMES_MAX {
             for is_back in [false, true] {
@@ -269,12 +269,12 @@ impl Pair {
         panic!("it does not end");
     }
 
-    /// Whether one side knows what is subscribed on the other.
+    /// Whether the publishing node knows all subscriptions of the other.
     fn knows_all(&self) -> bool {
         self.from.mesh.others.read().sum(self.from.peer.place) == self.to.mesh.own.lock().sum()
     }
 
-    /// Those of `came` that were awaited.
+    /// Returns the messages in `came` that were required to arrive.
     fn awaited_of(&self, came: &[u32]) -> Vec<u32> {
         came.iter().copied().filter(|number| self.awaited.binary_search(number).is_ok()).collect()
     }
@@ -306,7 +306,7 @@ proptest! {
     }
 }
 
-/// Messages leave in frames of a limited size, and as many as there are.
+/// Frames have a size limit, so a backlog is sent in as many frames as it needs.
 #[test]
 fn what_waited_for_a_line_comes_at_once() {
     let mut pair = Pair::new();
@@ -324,7 +324,7 @@ fn who_gives_up_a_node_and_finds_it_again_loses_nothing_of_what_follows() {
     for round in 0..2 {
         for number in 1..=5_000 {
             pair.from.publish("always/1", round * 5_000 + number);
-            // Some of it waits when the other says what it has.
+            // Part of the backlog is already queued when the peer's acknowledgement arrives.
             if number == 2_500 {
                 pair.act(&Action::Carry { is_back: true, leave: 1, arrive: 1 });
             }

@@ -1,4 +1,4 @@
-//! Items and their bytes.
+//! Tests the encoding of items.
 
 use proptest::sample::Index;
 use revoq_routing::{FilterKey, Shape};
@@ -62,7 +62,7 @@ fn written(items: &[Item]) -> Bytes {
     writer.finish()
 }
 
-/// All of it but the time of a message, which may be a millisecond off.
+/// Formats an item without the message's timestamp, which may be off by a millisecond.
 fn shown(item: &Item) -> String {
     match item {
         Item::Publish(Publish { tenant, message, is_for_all, offers, position }) => {
@@ -80,7 +80,7 @@ proptest! {
         prop_assert_eq!(Vec::from_iter(read.iter().map(shown)), Vec::from_iter(items.iter().map(shown)));
     }
 
-    /// They are refused, or mean something else.
+    /// Corrupted bytes are either rejected or decoded as other items.
     #[test]
     fn bytes_that_nobody_wrote_end_soon(
         items in vec(item(), 0..10),
