@@ -1,4 +1,4 @@
-//! From a message to the mailboxes of those that subscribe to it. Tenants never see each other's topics.
+//! Routes messages to the mailboxes of their subscribers. Tenants never see each other's topics.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -22,32 +22,32 @@ use crate::config::Limits;
 use crate::metrics::Metrics;
 
 thread_local! {
-    /// Reused from message to message.
+    /// A scratch buffer, reused between messages.
     static MATCHES: RefCell<Vec<(usize, SubscriptionTerms)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Who subscribes to what in one tenant.
+/// One tenant's topic space, with its subscriptions.
 pub(crate) struct Space {
     name: SpaceName,
     inner: RwLock<Inner>,
     pub(crate) retained: Box<dyn RetainedStore>,
     pub(crate) figures: Figures,
-    /// Of all spaces.
+    /// Shared by all spaces.
     delivering: Arc<Delivering>,
 }
 
-/// What became of a message.
+/// The result of publishing a message.
 pub(crate) struct Published {
-    /// Somebody wants it, here or on another node.
+    /// Whether the message has a subscriber, on this node or another.
     pub(crate) is_wanted: bool,
-    /// Resolves when there is room for more towards another node; the publisher should not go on before.
+    /// Resolves when the queues to other nodes have room again. The publisher should wait for it.
     pub(crate) room: Option<Told>,
 }
 
-/// Who publishes.
+/// Identifies the publisher of a message.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Publisher {
-    /// Its place, if it subscribes to anything.
+    /// Its slot, if it has any subscriptions.
     pub(crate) target: Option<usize>,
     /// [`Draw::publisher`].
     pub(crate) key: u64,
@@ -56,34 +56,34 @@ pub(crate) struct Publisher {
 struct Inner {
     table: Table<usize, SubscriptionTerms>,
     shared: Shared<usize, SubscriptionTerms>,
-    /// A table's target is a place in here.
+    /// The targets in the tables are slots in this slab.
     targets: Slab<Target>,
 }
 
-/// Who has a place: a connection, or a session whose client is away.
+/// The occupant of a slot: a connection or an offline session.
 enum Target {
     Here(Arc<Entry>),
-    /// The same, and the replicated log keeps its session: what waits there comes from there.
+    /// A connection whose session is in the message log. Its stored messages come from the log.
     Kept(Arc<Entry>),
     Away(Mutex<Box<SessionState>>),
 }
 
-/// What every space needs to hand out messages.
+/// The limits and dependencies that all spaces need to deliver messages.
 pub(super) struct Delivering {
-    /// Of messages that wait for one client, in its mailbox: their number, ...
+    /// The maximum number of messages in one client's mailbox.
     mailbox_messages_max: usize,
-    /// ... and their bytes.
+    /// The maximum size of one client's mailbox, in bytes.
     mailbox_bytes_max: usize,
-    /// Bytes of messages that wait for clients that are away, ... Not beside the others, which all threads read: it changes
-    /// with each such message.
+    /// The total bytes queued for offline clients. Boxed to avoid false sharing: it changes with every queued
+    /// message, and all threads read the other fields.
     pub(super) queued: Box<AtomicUsize>,
-    /// ... and how many there may be.
+    /// The limit on `queued`.
     queued_bytes_max: usize,
-    /// By which sessions queue while their clients are away.
+    /// Governs how offline sessions queue messages.
     session_config: Arc<revoq_session::Config>,
-    /// To clients of other nodes.
+    /// Delivers to clients of other nodes.
     mesh: Arc<Mesh>,
-    /// To administrators who follow what is published.
+    /// Delivers to administrators who watch published messages.
     pub(super) taps: Arc<Taps>,
     metrics: Arc<Metrics>,
 }
@@ -121,17 +121,18 @@ impl Space {
         Space { name, inner, retained, figures: Figures::default(), delivering }
     }
 
-    /// A place for a connection that subscribes for the first time.
+    /// Allocates a slot for a connection on its first subscription.
     pub(crate) fn enter(&self, entry: &Arc<Entry>) -> usize {
         self.inner.write().targets.insert(Target::Here(entry.clone()))
     }
 
-    /// The same for one whose session the replicated log keeps.
+    /// Like [`Space::enter`], for a connection whose session is in the message log.
     pub(crate) fn enter_kept(&self, entry: &Arc<Entry>) -> usize {
         self.inner.write().targets.insert(Target::Kept(entry.clone()))
     }
 
-    /// The client goes away: its session takes what its mailbox holds, and what comes from now on.
+    /// Marks a client as offline. Its session takes over the mailbox's contents and queues all further
+    /// messages.
     pub(crate) fn keep(&self, target: usize, entry: &Entry, mut state: Box<SessionState>) {
         let now = clock::tick(clock::now());
         let Delivering { queued, session_config, metrics, .. } = &*self.delivering;
@@ -147,7 +148,8 @@ impl Space {
         }
     }
 
-    /// The client is back: its mailbox takes what comes from now on. `None`: it was not away.
+    /// Marks a client as connected again, so further messages go to its mailbox. Returns its session state,
+    /// or `None` if it was not offline.
     pub(crate) fn resume(&self, target: usize, entry: &Arc<Entry>) -> Option<Box<SessionState>> {
         let mut inner = self.inner.write();
         let place = inner.targets.get_mut(target)?;
@@ -157,7 +159,7 @@ impl Space {
         }
     }
 
-    /// Messages that wait for a client that is away.
+    /// The number of messages queued for an offline client.
     pub(crate) fn waiting(&self, target: usize) -> usize {
         match self.inner.read().targets.get(target) {
             Some(Target::Away(state)) => state.lock().queued().0,
@@ -171,17 +173,17 @@ impl Space {
         state
     }
 
-    /// True if the filter is new for this target.
+    /// Returns `true` if the filter is new for this target.
     pub(crate) fn subscribe(&self, filter: &TopicFilter, target: usize, terms: SubscriptionTerms) -> bool {
         self.inner.write().subscribe(filter, target, terms)
     }
 
-    /// False if there was no such subscription.
+    /// Returns `false` if there was no such subscription.
     pub(crate) fn unsubscribe(&self, filter: &TopicFilter, target: usize) -> bool {
         self.inner.write().unsubscribe(filter, target)
     }
 
-    /// Takes a connection out, with everything it subscribed to. What a session held whose client was away comes back.
+    /// Removes a target and all its subscriptions. Returns the session state if the client was offline.
     pub(crate) fn leave<'a>(
         &self,
         target: usize,
@@ -197,8 +199,8 @@ impl Space {
         }
     }
 
-    /// Connected clients subscribe to these filters, and want these of their messages from other nodes, which are told. What their
-    /// answer waits for, if anything.
+    /// Announces the filters of connected clients to other nodes, with the messages wanted for each. The
+    /// client's response must wait for the returned future, if any.
     pub(crate) fn announce_filters<'a>(
         &self,
         filters: impl Iterator<Item = (&'a TopicFilter, Wants)>,
@@ -206,24 +208,26 @@ impl Space {
         self.delivering.mesh.subscribe(self.name.key, filters)
     }
 
-    /// Takes back as many announcements.
+    /// Withdraws one announcement of each filter.
     pub(crate) fn withdraw_filters<'a>(&self, filters: impl Iterator<Item = (&'a TopicFilter, Wants)>) {
         self.delivering.mesh.unsubscribe(self.name.key, filters);
     }
 
-    /// Hands a message to everybody who wants it, one copy each. When this returns, local queues have it, and those to other nodes.
+    /// Delivers one copy of a message to each subscriber. On return, it is in the local queues and in the
+    /// queues to other nodes.
     pub(crate) fn publish(&self, message: &Arc<Message>, from: Publisher) -> Published {
         self.retain(message);
         self.publish_logged((message, Position::START), &[], from)
     }
 
-    /// The shared subscriptions for which the replicated log is to have a message.
+    /// Returns the shared subscriptions for which the message log should store a message.
     pub(crate) fn kept_groups(&self, message: &Message, publisher: u64) -> Vec<u64> {
         self.delivering.mesh.kept_groups(&self.name, message, Draw { publisher, random: rand::random() })
     }
 
-    /// The same with a message that the replicated log has, or need not have: it is retained there, and kept sessions get it from
-    /// there. The position is that of one that it retains, or [`Position::START`]. So do members of the shared subscriptions `logged`.
+    /// Like [`Space::publish`], for a message that the message log has or does not need. The log retains it,
+    /// and delivers it to persistent sessions and to the shared subscriptions in `logged`. `position` is its
+    /// log position if it is retained, and otherwise [`Position::START`].
     pub(crate) fn publish_logged(
         &self,
         (message, position): (&Arc<Message>, Position),
@@ -246,7 +250,7 @@ impl Space {
         let mut sent = mesh.publish(&self.name, (message, position), logged, draw, |group| {
             self.share_with(&inner, group, message, draw, None)
         });
-        // Groups without anybody connected, here or elsewhere.
+        // Also try the groups that have no connected member on any node.
         delivered += sent.taken + self.share(&inner, message, draw, |group| !sent.groups.contains(&group));
         drop(inner);
         self.count_delivered(delivered);
@@ -256,13 +260,13 @@ impl Space {
         Published { is_wanted: delivered > 0 || sent.nodes > 0, room: sent.room }
     }
 
-    /// Shows a message that is published here to administrators who follow it.
+    /// Copies a locally published message to the administrators who watch it.
     #[inline]
     pub(crate) fn show(&self, message: &Arc<Message>, author: Author<'_>) {
         self.delivering.taps.copy(&self.name.name, message, author);
     }
 
-    /// Publishes what the node itself has to say, to its own clients. It is counted nowhere.
+    /// Publishes a message from the node itself to local clients. It is not counted in any statistics.
     pub(crate) fn announce(&self, message: &Arc<Message>) {
         self.retain(message);
         let inner = self.inner.read();
@@ -270,7 +274,7 @@ impl Space {
         self.share(&inner, message, Draw { publisher: 0, random: rand::random() }, |_| true);
     }
 
-    /// Hands out a message that was published on another node.
+    /// Delivers a message that was published on another node.
     pub(super) fn receive(&self, publish: &Publish, from: &Arc<Peer>) {
         let (message, position) = (&publish.message, publish.position);
         self.delivering.mesh.note_retained(position);
@@ -290,17 +294,17 @@ impl Space {
         self.count_delivered(delivered);
     }
 
-    /// Whether the replicated log has a kept session that wants a message above QoS 0, as far as this node knows.
+    /// Whether, as far as this node knows, a persistent session in the log wants this QoS 1 or 2 message.
     pub(crate) fn is_kept(&self, message: &Message) -> bool {
         self.delivering.mesh.is_kept(&self.name, message)
     }
 
-    /// A policy denies a SUBSCRIBE of one filter.
+    /// Counts a SUBSCRIBE filter that a policy denied.
     pub(crate) fn count_denied_subscription(&self) {
         self.delivering.metrics.denials.subscribe.inc();
     }
 
-    /// A policy denies a PUBLISH.
+    /// Counts a PUBLISH that a policy denied.
     pub(crate) fn count_denied_publish(&self) {
         self.delivering.metrics.denials.publish.inc();
     }
@@ -310,14 +314,15 @@ impl Space {
         Figures::add(&self.figures.sent, delivered);
     }
 
-    /// Before the message is handed out: who subscribes in between gets this one, and not the one before.
+    /// Must run before delivery, so that a client that subscribes in between gets this message and not the
+    /// previous one.
     fn retain(&self, message: &Arc<Message>) {
         if message.retain() && !self.retained.keep(message) {
             self.delivering.metrics.limits.retained.inc();
         }
     }
 
-    /// One copy for each client of this node that subscribes by itself. How many got one.
+    /// Delivers one copy to each local client with a non-shared subscription. Returns the number delivered.
     fn deliver(
         &self,
         inner: &Inner,
@@ -328,7 +333,8 @@ impl Space {
         MATCHES.with_borrow_mut(|matches| {
             matches.clear();
             inner.table.matches(message.topic(), |target, terms| matches.push((target, *terms)));
-            // Several filters of one client make one delivery for each stream, and for each name that the topic has for it.
+            // A client's overlapping filters yield one delivery per stream and per name under which it sees
+            // the topic.
             matches.sort_unstable_by_key(one_copy);
             let mut delivered = 0;
             for of_one in matches.chunk_by(|a, b| one_copy(a) == one_copy(b)) {
@@ -352,14 +358,15 @@ impl Space {
         })
     }
 
-    /// Pairs of a client and a filter.
+    /// The number of subscriptions, counted as pairs of client and filter.
     pub(crate) fn subscriptions(&self) -> usize {
         let inner = self.inner.read();
         inner.table.len() + inner.shared.members()
     }
 
-    /// One copy for each of these groups: to the member that the strategy chose, or to the next that has room; to one that is away
-    /// only where no other takes it. How many took one.
+    /// Delivers one copy to each group that matches `is_meant`: to the member that the strategy selects, or
+    /// the next one with room. An offline member is used only if no other accepts. Returns the number of
+    /// groups that accepted.
     fn share(
         &self,
         inner: &Inner,
@@ -373,7 +380,7 @@ impl Space {
         inner.shared.offer(message.topic(), draw, is_meant, self.takes(inner, message, None)) as u64
     }
 
-    /// The same for one group. False: none of its members here takes it.
+    /// Like `share`, for one group. Returns `false` if no local member accepts the message.
     fn share_with(
         &self,
         inner: &Inner,
@@ -385,7 +392,7 @@ impl Space {
         inner.shared.offer(message.topic(), draw, |id| id == group, self.takes(inner, message, receipt)) > 0
     }
 
-    /// Gives a message that a member did not get to another member of its group, here or elsewhere.
+    /// Passes an undelivered message to another member of its group, on this node or another.
     pub(crate) fn transfer(&self, delivery: &Delivery) {
         let (Some(group), message) = (delivery.group(), delivery.message()) else { return };
         let draw = Draw { publisher: 0, random: rand::random() };
@@ -394,13 +401,13 @@ impl Space {
             return;
         }
         match receipt {
-            // The node on which it was published looks for another owner.
+            // The node where it was published looks for another owner.
             Some(receipt) => receipt.refuse(),
             None => self.offer_again(Offered::here(self.name.name.clone(), message.clone(), group)),
         }
     }
 
-    /// Looks for another node whose members of a group take a message; if there is none, for a member here whose client is away.
+    /// Offers a message to the group's members on another node, falling back to a local offline member.
     pub(super) fn offer_again(&self, offered: Offered) {
         let (message, group) = (offered.message.clone(), offered.group);
         let draw = Draw { publisher: offered.publisher, random: rand::random() };
@@ -410,8 +417,8 @@ impl Space {
         }
     }
 
-    /// Whether a member of a group takes a message: one that is away only when it is asked again. One whose session the log keeps gets it
-    /// from there, if it is to wait.
+    /// Returns a callback that offers the message to a group member. An offline member accepts only on the
+    /// second pass. A member whose session is in the log gets the message from there if it must be stored.
     fn takes<'a>(
         &'a self,
         inner: &'a Inner,
@@ -431,7 +438,7 @@ impl Space {
         }
     }
 
-    /// True if it is in the mailbox, or waits for a client that is away.
+    /// Returns `true` if the delivery was put in the mailbox or queued for an offline client.
     fn post(&self, target: &Target, delivery: Delivery) -> bool {
         match target {
             Target::Here(entry) | Target::Kept(entry) => self.post_here(entry, delivery),
@@ -439,10 +446,11 @@ impl Space {
         }
     }
 
-    /// True if it is in the mailbox.
+    /// Returns `true` if the delivery was put in the mailbox.
     fn post_here(&self, entry: &Entry, delivery: Delivery) -> bool {
         let Delivering { mailbox_messages_max, mailbox_bytes_max, metrics, .. } = &*self.delivering;
-        // What comes between the cut and the end of the connection waits for the next one of the session.
+        // Messages that arrive between the cut and the end of the connection are queued for the session's
+        // next connection.
         if !entry.gate.is_open() && !entry.outlives {
             return false;
         }
@@ -477,7 +485,7 @@ impl Space {
         let has_room = queued.load(Ordering::Relaxed) < *queued_bytes_max;
         let now = clock::tick(clock::now());
         let is_queued = has_room && state.handle_delivery(now, delivery, session_config);
-        // What has expired may have made way.
+        // The queue may have shrunk, if expired messages were removed.
         let after = state.queued().1;
         queued.fetch_add(after.saturating_sub(before), Ordering::Relaxed);
         queued.fetch_sub(before.saturating_sub(after), Ordering::Relaxed);
@@ -487,7 +495,7 @@ impl Space {
         is_queued
     }
 
-    /// Subscriptions, for tests.
+    /// Returns the number of non-shared subscriptions and of targets.
     #[cfg(test)]
     pub(crate) fn len(&self) -> (usize, usize) {
         let inner = self.inner.read();
@@ -519,17 +527,17 @@ impl Target {
     }
 }
 
-/// Goes with a message that the replicated log retains.
+/// Wraps the log position of a retained message, to attach it to a delivery.
 fn standing(position: Position) -> Guard {
     Guard(Arc::new(position))
 }
 
-/// Where a message stands in the log that retains it, if it came as it was published.
+/// Returns the log position of a retained message, if the delivery came from a live publish.
 pub(crate) fn position_of(delivery: &Delivery) -> Option<Position> {
     delivery.guard().and_then(|guard| guard.0.downcast_ref().copied())
 }
 
-/// What subscriptions have in common that get one copy of a message.
+/// The key that groups subscriptions that share one copy of a message.
 fn one_copy((target, terms): &(usize, SubscriptionTerms)) -> (usize, StreamId, bool) {
     (*target, terms.stream, terms.is_mapped)
 }

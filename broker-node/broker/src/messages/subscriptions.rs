@@ -1,4 +1,4 @@
-//! What one client subscribes to, and its place in its tenant's space.
+//! One client's subscriptions, and its slot in its tenant's topic space.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,38 +19,38 @@ use super::shard::{Held, Logged, RetainedPage, Subscribed};
 use super::{Publisher, Space};
 use crate::access::{Entry, Renewed, Rights};
 
-/// Retained messages that are read at a time.
+/// The maximum number of retained messages per read.
 const RETAINED_PAGE: usize = 32;
 
-/// Takes everything back when dropped.
+/// A client's subscriptions. Dropping this removes them all.
 pub(crate) struct Subscriptions {
     space: Arc<Space>,
-    /// From the first subscription on: most devices only publish.
+    /// The client's slot. Allocated on the first subscription, because most devices only publish.
     target: Option<usize>,
-    /// By which shared subscriptions may choose a member for what this client publishes.
+    /// The key by which shared subscriptions may select a member for this client's messages.
     publisher: u64,
     is_counted: bool,
-    /// What the client may do.
+    /// The client's permissions.
     pub(crate) rights: Rights,
     filters: Vec<(TopicFilter, SubscriptionTerms)>,
-    /// Subscriptions that have not got everything retained yet; one a filter.
+    /// Subscriptions with retained messages still to read. At most one cursor per filter.
     cursors: VecDeque<Cursor>,
-    /// What the client has in the replicated log; absent where this node keeps its session.
+    /// The client's claim in the message log. `None` if this node stores the session.
     pub(crate) held: Option<Box<Held>>,
 }
 
-/// What came of a SUBSCRIBE.
+/// The result of a SUBSCRIBE.
 pub(crate) struct Added {
-    /// For each filter: the granted QoS.
+    /// The reason code for each filter, normally the granted QoS.
     pub(crate) reasons: Vec<ReasonCode>,
-    /// SUBACK waits for this, ...
+    /// Resolves when other nodes know of the subscriptions. The SUBACK waits for it.
     pub(crate) told: Option<Told>,
-    /// ... and for the log's answers, by the place of the filter in `reasons`.
+    /// The log's responses, each with its filter's index in `reasons`. The SUBACK waits for these too.
     pub(crate) logged: Vec<(usize, TopicFilter, oneshot::Receiver<Logged>)>,
 }
 
 impl Subscriptions {
-    /// Of a client with these rights.
+    /// Creates an empty set of subscriptions for a client with these rights.
     pub(crate) fn new(space: Arc<Space>, client_id: &ClientId, rights: Rights) -> Subscriptions {
         let mut new = Subscriptions {
             space,
@@ -70,12 +70,12 @@ impl Subscriptions {
         self.filters.iter().map(|(filter, _)| filter)
     }
 
-    /// Whether the replicated log keeps the session.
+    /// Whether the message log stores the session.
     fn is_kept(&self) -> bool {
         self.held.as_ref().is_some_and(|held| held.is_kept())
     }
 
-    /// The filters, and what of their messages is to come from other nodes.
+    /// Returns each filter, with the messages that other nodes should forward for it.
     fn wanted(&self) -> impl Iterator<Item = (&TopicFilter, Wants)> {
         let is_kept = self.is_kept();
         self.filters.iter().map(move |(filter, terms)| (filter, wants(*terms, is_kept)))
@@ -88,7 +88,7 @@ impl Subscriptions {
         })
     }
 
-    /// Among the clients that are connected.
+    /// Adds the client to the count of connected clients, or removes it.
     fn count(&mut self, is_counted: bool) {
         match (self.is_counted, is_counted) {
             (false, true) => _ = self.space.figures.clients.fetch_add(1, Ordering::Relaxed),
@@ -98,8 +98,8 @@ impl Subscriptions {
         self.is_counted = is_counted;
     }
 
-    /// The session ends: messages that other members of its groups can have go to them, those too that it held while its client
-    /// was away.
+    /// Ends the session. Transferable messages, including those queued while the client was offline, go to
+    /// other members of their groups.
     pub(crate) fn end(mut self, transferable: impl IntoIterator<Item = Delivery>) {
         let held = self.leave().into_iter().flat_map(|state| state.into_transferable());
         for delivery in transferable.into_iter().chain(held).filter(Delivery::is_transferable) {
@@ -112,7 +112,7 @@ impl Subscriptions {
         self.space.leave(self.target.take()?, self.filters())
     }
 
-    /// The client is not connected any more: other nodes need not send what it subscribes to.
+    /// Withdraws the client's interest from other nodes once it has disconnected.
     fn withdraw(&mut self) {
         if self.is_counted {
             self.space.withdraw_filters(self.wanted());
@@ -120,35 +120,36 @@ impl Subscriptions {
         self.count(false);
     }
 
-    /// The connection has ended: what the client has in the replicated log.
+    /// Takes the client's claim in the message log after the connection has ended.
     pub(crate) fn take_held(&mut self) -> Option<Box<Held>> {
         if self.held.is_some() {
-            // What other nodes were told follows from this, and is taken back first.
+            // The announced interest depends on the claim, so withdraw it first.
             self.withdraw();
         }
         self.held.take()
     }
 
-    /// The topics of the client's tenant.
+    /// The topic space of the client's tenant.
     pub(crate) fn space(&self) -> &Arc<Space> {
         &self.space
     }
 
-    /// The client goes away, and its session is kept: nothing that comes for it is lost from now on.
+    /// Stores the session when the client goes offline. From now on, the session queues its messages.
     pub(crate) fn keep(&mut self, entry: &Arc<Entry>, state: Box<SessionState>) {
         self.withdraw();
         let target = *self.target.get_or_insert_with(|| self.space.enter(entry));
         self.space.keep(target, entry, state);
     }
 
-    /// The client is back. CONNACK waits for what comes second.
+    /// Resumes the session when the client reconnects. The CONNACK must wait for the returned future.
     pub(crate) fn resume(&mut self, entry: &Arc<Entry>) -> (Option<Box<SessionState>>, Option<Told>) {
         self.count(true);
         let state = self.target.and_then(|target| self.space.resume(target, entry));
         (state, self.space.announce_filters(self.wanted()))
     }
 
-    /// The client is back, and these are the subscriptions that the log has. CONNACK waits for what comes out.
+    /// Restores subscriptions from the log when the client reconnects. The CONNACK must wait for the returned
+    /// future.
     pub(crate) fn restore(&mut self, entry: &Arc<Entry>, subscribed: Vec<Subscribed>) -> Option<Told> {
         let target = self.place(entry);
         for Subscribed { filter, terms, reads_after, .. } in subscribed {
@@ -178,7 +179,7 @@ impl Subscriptions {
                 reasons.push(ReasonCode::NotAuthorized);
                 continue;
             }
-            // Of its own: the slice would keep the whole SUBSCRIBE in memory.
+            // Copy the filter: a slice would keep the whole SUBSCRIBE packet in memory.
             let filter = filter.detached();
             let is_new = self.space.subscribe(&filter, target, terms);
             if let Some(held) = &self.held
@@ -191,7 +192,7 @@ impl Subscriptions {
                 let (_, before) = std::mem::replace(&mut self.filters[place], (filter.clone(), terms));
                 let before = wants(before, is_kept);
                 if place < known && before != wants(terms, is_kept) {
-                    // Other nodes are told of it as of a new one, and then that the old one is gone.
+                    // Announce it to other nodes as a new subscription, then withdraw the old one.
                     known -= 1;
                     self.filters.swap(place, known);
                     replaced.push((filter.clone(), before));
@@ -207,7 +208,8 @@ impl Subscriptions {
         Added { reasons, told, logged }
     }
 
-    /// A reason code for each filter. UNSUBACK waits for the log's answers, if there are any.
+    /// Removes subscriptions. Returns a reason code for each filter, and any log responses that the UNSUBACK
+    /// must wait for.
     pub(crate) fn remove(
         &mut self,
         filters: &[TopicFilter],
@@ -232,7 +234,7 @@ impl Subscriptions {
         (filters.iter().map(remove).collect(), logged)
     }
 
-    /// Takes back what the client may not subscribe to any more.
+    /// Removes the subscriptions that are no longer authorized, and returns their filters.
     pub(crate) fn narrow(&mut self) -> Vec<TopicFilter> {
         let may = |filter, terms: &SubscriptionTerms| self.rights.may_subscribe(filter, terms.options.qos);
         let denied = self.filters.iter().filter(|(filter, terms)| !may(filter, terms));
@@ -241,8 +243,8 @@ impl Subscriptions {
         denied
     }
 
-    /// Brings the client's rights up to date; see [`Rights::renew`]. They stay the old ones where the subscriptions would mean
-    /// something else.
+    /// Updates the client's rights; see [`Rights::renew`]. The old rights remain if the new ones would change
+    /// the meaning of its subscriptions.
     pub(crate) fn renew(&mut self, view: &View, principal: &Principal, client_id: &ClientId) -> Renewed {
         let mut rights = self.rights.clone();
         let renewed = rights.renew(view, principal, client_id);
@@ -253,44 +255,47 @@ impl Subscriptions {
         renewed
     }
 
-    /// Whether the client would mean something else by its subscriptions with these names for topics.
+    /// Whether these topic maps would change the meaning of the client's subscriptions.
     pub(crate) fn are_touched(&self, after: &TopicMaps) -> bool {
         let before = self.rights.topic_maps();
         before != after
             && self.filters.iter().any(|(filter, terms)| is_touched((filter, terms), before, after))
     }
 
-    /// Whether the client subscribes to something below these levels, as it calls them: `v1/devices/me/#`.
+    /// Whether the client has a subscription below these topic levels, before topic mapping. An example is
+    /// `v1/devices/me/#`.
     pub(crate) fn are_below(&self, levels: &str) -> bool {
         let names = self.rights.topic_maps();
         self.filters.iter().any(|(filter, terms)| names.is_called_below(filter, terms.is_mapped, levels))
     }
 
-    /// The client may not have this message any more: where it came by a shared subscription, another member gets it.
+    /// Gives up a message that the client may no longer receive. If it came through a shared subscription,
+    /// another member gets it.
     pub(crate) fn give_up(&self, delivery: &Delivery) {
         if delivery.is_transferable() {
             self.space.transfer(delivery);
         }
     }
 
-    /// Retained messages are read for a subscription as Retain Handling says ([MQTT-3.3.1-9] to [MQTT-3.3.1-11]), from
-    /// the beginning if it is made again; for a shared one never (section 4.8.2).
+    /// Starts reading retained messages for a subscription, according to Retain Handling ([MQTT-3.3.1-9] to
+    /// [MQTT-3.3.1-11]). A repeated subscription restarts from the beginning. Shared subscriptions get no
+    /// retained messages (section 4.8.2).
     fn begin_retained(&mut self, filter: TopicFilter, terms: SubscriptionTerms, is_new: bool) {
         if terms.options.retain_handling.sends(is_new) && !filter.is_shared() {
             self.cursors.retain(|cursor| cursor.filter != filter);
-            // The node's own figures are not in the log.
+            // The node's `$SYS` statistics are not in the log.
             let is_logged = self.held.is_some() && !filter.as_bytes().starts_with(SYS);
             let new = if is_logged { Cursor::logged } else { Cursor::new };
             self.cursors.push_back(new(filter, terms));
         }
     }
 
-    /// Whether there may be retained messages that were not read, for a stream that `flows`.
+    /// Whether locally stored retained messages may remain to be read for a stream that `flows`.
     pub(crate) fn awaits_retained(&self, mut flows: impl FnMut(StreamId) -> bool) -> bool {
         self.cursors.iter().any(|cursor| !cursor.is_logged && flows(cursor.stream()))
     }
 
-    /// The next retained messages for a stream that `flows`, a page at most. False if there are none.
+    /// Reads up to a page of retained messages for a stream that `flows`. Returns `false` if there are none.
     pub(crate) fn read_retained(
         &mut self,
         now: Tick,
@@ -308,18 +313,19 @@ impl Subscriptions {
         true
     }
 
-    /// Where retained messages are to be read next in the replicated log, for a stream that `flows`.
+    /// Returns the next cursor into the message log's retained messages, for a stream that `flows`.
     pub(crate) fn next_logged(&self, mut flows: impl FnMut(StreamId) -> bool) -> Option<&Cursor> {
         self.cursors.iter().find(|cursor| cursor.is_logged && flows(cursor.stream()))
     }
 
-    /// Whether some are still to be read there.
+    /// Whether retained messages remain to be read from the log.
     pub(crate) fn reads_log(&self) -> bool {
         self.cursors.iter().any(|cursor| cursor.is_logged)
     }
 
-    /// A page of them was read. None comes out where the client does not subscribe any more. Those that are not to be lost with the
-    /// connection come by the log instead; second comes what is to be waited for until they do.
+    /// Handles a page of retained messages from the log, and returns the deliveries to send directly. There
+    /// are none if the client has unsubscribed. Messages that must outlive the connection are queued through
+    /// the log instead, and the returned future resolves once they are.
     pub(crate) fn take_logged(
         &mut self,
         page: RetainedPage,
@@ -333,7 +339,7 @@ impl Subscriptions {
         let is_kept = self.is_kept();
         let (kept, deliveries): (Vec<_>, Vec<_>) =
             deliveries.partition(|(_, delivery)| is_kept && delivery.qos() > QoS::AtMostOnce);
-        // Where nothing is retained, the log knows that.
+        // If nothing is retained, the log already knows that.
         let is_news = is_kept && !(is_first && messages.is_empty());
         let fetched = self.held.as_ref().filter(|_| is_news).and_then(|held| {
             let stands =
@@ -347,17 +353,17 @@ impl Subscriptions {
         (deliveries, fetched)
     }
 
-    /// Messages that wait for a client that is away.
+    /// The number of messages queued while the client is offline.
     pub(crate) fn waiting(&self) -> usize {
         self.target.map_or(0, |target| self.space.waiting(target))
     }
 
-    /// Who the client is as a publisher.
+    /// The client's identity as a publisher.
     pub(crate) fn publisher(&self) -> Publisher {
         Publisher { target: self.target, key: self.publisher }
     }
 
-    /// So many messages did not find room in the client's session.
+    /// Counts messages that were dropped because the client's session was full.
     pub(crate) fn count_dropped(&self, dropped: u64) {
         Figures::add(&self.space.figures.dropped, dropped);
     }
@@ -367,14 +373,15 @@ impl Subscriptions {
         !message.topic().is_system() && self.rights.may_publish(message)
     }
 
-    /// Shows what the client publishes to administrators who follow it.
+    /// Copies a message from this client to the administrators who watch it.
     #[inline]
     pub(crate) fn show(&self, entry: &Entry, message: &Arc<Message>) {
         self.space.show(message, Some((&entry.principal, &entry.client_id)));
     }
 
-    /// The code of its acknowledgement, which says whether somebody wants it, and what that should wait for. What the client may not
-    /// publish goes to nobody.
+    /// Authorizes and publishes a message. Returns the acknowledgement's reason code, which tells whether
+    /// there was a subscriber, and a future that the acknowledgement should wait for. An unauthorized message
+    /// is not delivered.
     pub(crate) fn publish(&self, entry: &Entry, message: &Arc<Message>) -> (ReasonCode, Option<Told>) {
         if message.topic().is_system() {
             return (ReasonCode::NotAuthorized, None);
@@ -390,7 +397,7 @@ impl Subscriptions {
     }
 }
 
-/// Whether a client that knew a subscription by the names `before` would mean something else by it with the names `after`.
+/// Whether a subscription made under the topic maps `before` has a different meaning under `after`.
 pub(super) fn is_touched(
     (filter, terms): (&TopicFilter, &SubscriptionTerms),
     before: &TopicMaps,
@@ -404,7 +411,8 @@ pub(super) fn is_touched(
     }
 }
 
-/// What of a subscription's messages is to come from other nodes. Those that wait in the log come from there.
+/// The messages that other nodes should forward for a subscription. Stored messages come from the log
+/// instead.
 fn wants(terms: SubscriptionTerms, is_kept: bool) -> Wants {
     let is_stored = is_kept && terms.options.qos > QoS::AtMostOnce;
     if is_stored { Wants { qos_0: true, qos_1_2: false } } else { Wants::EVERYTHING }

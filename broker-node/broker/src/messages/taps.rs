@@ -1,7 +1,8 @@
-//! Copies of what clients publish on this node, for administrators who follow it.
+//! Copies of the messages published on this node, for administrators who watch them.
 //!
-//! They are taken where a message comes in: nobody need subscribe to it, and no other node is asked. A [`Tap`] takes so many
-//! until it is filled again, and counts what it leaves out, so that a flood costs its publishers next to nothing.
+//! Messages are copied on arrival, so they need no subscriber and no other node is involved. A [`Tap`] has a
+//! budget that lasts until it is refilled, and counts the messages that it skips, so a flood costs its
+//! publishers almost nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,43 +15,44 @@ use tokio::sync::mpsc;
 
 use crate::clock;
 
-/// Copies that a tap takes until it is filled again, ...
+/// The number of copies that a tap accepts between refills.
 const COPIES_MAX: usize = 100;
-/// ... and their bytes: of names, and of payloads as far as they are shown.
+/// The corresponding budget in bytes. It covers names and the displayed part of payloads.
 const BYTES_MAX: usize = 256 * 1024;
-/// The same for all taps of a node together. They share the way to the control plane with what ends a session.
+/// The byte budget of all taps on a node together. They share the path to the control plane with the traffic
+/// that ends sessions.
 const ALL_BYTES_MAX: usize = 1024 * 1024;
-/// Of a payload so much is shown.
+/// The maximum number of payload bytes displayed.
 pub(crate) const PAYLOAD_BYTES_SHOWN: usize = 16 * 1024;
 
 /// All taps of a node.
 #[derive(Default)]
 pub(crate) struct Taps {
-    /// How many are open: the one thing that a PUBLISH looks at while nobody follows anything.
+    /// The number of open taps. While it is zero, a PUBLISH reads nothing else.
     count: AtomicUsize,
     open: ArcSwap<Vec<Arc<Tap>>>,
 }
 
-/// Which messages are wanted.
+/// Selects the messages to copy.
 #[derive(Debug)]
 pub(crate) enum Tapped {
     Device(DeviceName),
     Topics(TopicFilter),
 }
 
-/// Takes copies of some messages of a tenant.
+/// Copies selected messages of a tenant.
 pub(crate) struct Tap {
     tenant: TenantName,
     of: Tapped,
-    /// Copies that it still takes, ...
+    /// The remaining budget in copies.
     copies_left: AtomicUsize,
-    /// ... and their bytes.
+    /// The remaining budget in bytes.
     bytes_left: AtomicUsize,
     left_out: AtomicU64,
     copies: mpsc::Sender<Copied>,
 }
 
-/// A message, and who published it as far as that is known.
+/// A copied message and its publisher, if known.
 pub(crate) struct Copied {
     pub(crate) time: Millis,
     pub(crate) device: String,
@@ -58,18 +60,18 @@ pub(crate) struct Copied {
     pub(crate) message: Arc<Message>,
 }
 
-/// A tap and what it takes. It is closed when this is dropped.
+/// An open tap and the receiver for its copies. Dropping it closes the tap.
 pub(crate) struct Opened {
     taps: Arc<Taps>,
     tap: Arc<Tap>,
     pub(crate) copies: mpsc::Receiver<Copied>,
 }
 
-/// Who publishes: nobody knows of messages that no client published.
+/// The publisher of a message, or `None` if it did not come from a client.
 pub(crate) type Author<'a> = Option<(&'a Principal, &'a ClientId)>;
 
 impl Taps {
-    /// Opens one, filled.
+    /// Opens a tap with a full budget.
     pub(crate) fn open(self: &Arc<Taps>, tenant: TenantName, of: Tapped) -> Opened {
         let (sender, copies) = mpsc::channel(COPIES_MAX);
         let tap = Arc::new(Tap {
@@ -87,7 +89,7 @@ impl Taps {
         opened
     }
 
-    /// How many are open.
+    /// The number of open taps.
     pub(crate) fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
@@ -100,7 +102,7 @@ impl Taps {
         });
     }
 
-    /// A message is published in a tenant.
+    /// Copies a published message to the tenant's matching taps.
     #[inline]
     pub(crate) fn copy(&self, tenant: &TenantName, message: &Arc<Message>, author: Author<'_>) {
         if self.count.load(Ordering::Relaxed) > 0 {
@@ -153,12 +155,12 @@ impl Tap {
 }
 
 impl Opened {
-    /// So many messages do not reach who follows them.
+    /// Counts messages that did not reach the watcher.
     pub(crate) fn leave_out(&self, messages: u64) {
         self.tap.left_out.fetch_add(messages, Ordering::Relaxed);
     }
 
-    /// The tap takes as much again. How many messages were left out since the last time.
+    /// Refills the tap's budget. Returns the number of messages skipped since the last refill.
     pub(crate) fn fill(&self) -> u64 {
         let share = ALL_BYTES_MAX / self.taps.len().max(1);
         self.tap.copies_left.store(COPIES_MAX, Ordering::Relaxed);
@@ -167,7 +169,7 @@ impl Opened {
     }
 }
 
-/// False, and nothing is spent: there is not as much left.
+/// Deducts `cost` from a budget. Returns `false`, and deducts nothing, if too little is left.
 fn spend(left: &AtomicUsize, cost: usize) -> bool {
     left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(cost)).is_ok()
 }
@@ -257,7 +259,7 @@ mod tests {
             (taken(&mut opened).len(), opened.fill())
         };
         assert_eq!(flood(1, COPIES_MAX + 7), (COPIES_MAX, 7));
-        // However long a payload is, it counts as far as it is shown.
+        // Only the displayed part of a payload counts, however long the payload is.
         let shown = PAYLOAD_BYTES_SHOWN + 1;
         assert_eq!(flood(10 * shown, 20), (BYTES_MAX / shown, 20 - (BYTES_MAX / shown) as u64));
         let others: Vec<_> = (1..16).map(|_| taps.open(acme.clone(), topics("of/others"))).collect();

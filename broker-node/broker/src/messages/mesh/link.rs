@@ -1,9 +1,9 @@
 //! The sending side of a link to one peer: a plain value that publishers fill and the open stream drains.
 //!
 //! ```text
-//!          begin              open: their hello came              end
+//!          begin              open: peer hello received           end
 //!   Down ─────────▶ Greeting ───────────────────────▶ Open ─────────────▶ Down
-//!                   our hello leaves                  what is subscribed here, then items in order
+//!                   our hello is sent                 local subscriptions, then items in order
 //! ```
 //!
 //! A new stream replaces any existing one. Streams are numbered, so the task that serves the old one can

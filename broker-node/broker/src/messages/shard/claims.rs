@@ -1,4 +1,5 @@
-//! Client ids, which connections of all nodes claim in the log: the last one has it.
+//! Client id claims. Connections on all nodes claim their client ids in the message log, and the last claim
+//! wins.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,26 +22,26 @@ use super::reading::{Resumed, Subscribed};
 use super::{Follower, Logged, Shard, Then, Waiter};
 use crate::access::{Entry, Shut};
 
-/// A client without a kept session waits for its client id for this part of a lease.
+/// A client without a persistent session waits for its claim for the lease duration divided by this.
 const BRIEF_PART: u32 = 10;
-/// Bytes of topics in one command, or one topic.
+/// The maximum total size of the topics in one command, in bytes, unless a single topic is larger.
 const FETCHED_BYTES: usize = 512 * 1024;
 
-/// What a client asks for that claims its id.
+/// A client's request to claim its id.
 #[derive(Clone)]
 pub(crate) struct Wish {
     pub(crate) clean_start: bool,
-    /// Seconds for which its session is to outlive the connection.
+    /// The session expiry interval, in seconds.
     pub(crate) expiry_s: u32,
-    /// The revision of credentials at which it was let in.
+    /// The credential revision at which the client was accepted.
     pub(crate) revision: u64,
-    /// With the seconds for which it waits.
+    /// The will and its delay in seconds.
     pub(crate) will: Option<(Arc<Message>, u32)>,
     /// Whether the client may publish its will at present.
     pub(crate) is_will_allowed: bool,
 }
 
-/// What the log is told about a will when its connection ends; see [`Detach`].
+/// The report on a will that is sent to the log when its connection ends. See [`Detach`].
 #[derive(Clone, Copy)]
 pub(crate) struct WillReport {
     pub(crate) is_void: bool,
@@ -48,56 +49,59 @@ pub(crate) struct WillReport {
 }
 
 impl WillReport {
-    /// There is no will, or it is not to be published.
+    /// There is no will, or it must not be published.
     pub(crate) const VOID: WillReport = WillReport { is_void: true, check: None };
     /// The connection ended before this node could check its will.
     const UNCHECKED: WillReport = WillReport { is_void: false, check: None };
 }
 
-/// Why a client id was not claimed.
+/// Why a claim failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotHeld {
-    /// The connection before on this node has not ended yet.
+    /// The previous connection on this node has not closed yet.
     Busy,
-    /// Nobody leads the log, or it does not answer.
+    /// The log has no leader or does not respond.
     NoAnswer,
-    /// The credentials of the client have changed since it was let in.
+    /// The client's credentials have changed since it was accepted.
     JudgeAgain,
     /// The tenant has too many sessions.
     Full,
-    /// The log can have no such session.
+    /// The log rejected the session.
     Refused,
 }
 
-/// A client id that a connection has, until this is dropped.
+/// A connection's claim on a client id. Dropping it releases the claim.
 pub(crate) struct Held {
     shard: Arc<Shard>,
     entry: Arc<Entry>,
-    /// Where the session began.
+    /// The session number, which is the log position at which the session started.
     pub(super) number: Position,
     pub(super) claim: Position,
-    /// A replica that is behind this may still have what was done with on an earlier connection.
+    /// A replica that is behind this position may still hold messages that an earlier connection completed.
     pub(super) since: Position,
-    /// The session was there before.
+    /// Whether an existing session was resumed.
     pub(crate) is_present: bool,
-    /// What the client asked for.
+    /// The session expiry interval that the client requested, in seconds.
     pub(super) asked_s: u32,
-    /// What the connection's end says of it.
+    /// The session expiry interval to report when the connection ends, in seconds.
     expiry_s: u32,
     will: WillReport,
     streams_opened: u32,
-    /// Present where the log keeps the session.
+    /// Set if the log stores the session.
     follower: Option<Arc<Follower>>,
-    /// Present where the client was let in before its id was claimed: who waits for that is told how the connection ends.
+    /// Set if the client was accepted before its id was claimed. Passes the will report to the task that
+    /// waits for the claim.
     early: Option<oneshot::Sender<WillReport>>,
 }
 
-/// What goes on of a session: its subscriptions, and its state for the session core.
+/// A resumed session: its subscriptions, and its state for the session core.
 pub(crate) type Continued = (Vec<Subscribed>, Box<SessionState>);
 
 impl Shard {
-    /// Makes a registered connection the one of its client id, on all nodes. There is an answer within the setting `lease`. A client
-    /// without a kept session does not wait long for a log that has no leader: its id is claimed when there is one.
+    /// Assigns the client id to a registered connection, cluster-wide. Returns within the `lease` setting.
+    ///
+    /// A client without a persistent session waits only briefly if the log has no leader. Its id is then
+    /// claimed once there is one.
     pub(crate) async fn claim(self: &Arc<Shard>, entry: &Arc<Entry>, wish: &Wish) -> Result<Held, NotHeld> {
         self.begin_to_listen();
         let lease = self.view.load().settings().lease;
@@ -105,14 +109,15 @@ impl Shard {
         let (tell, mut told) = oneshot::channel();
         let (shard, claimant, is_kept) = (self.clone(), entry.clone(), wish.expiry_s > 0);
         let (wish, until) = (wish.clone(), is_kept.then(|| Instant::now() + patience));
-        // By itself: where nobody waits for it any more, the client id is given back at once.
+        // In a separate task, so that the client id is released immediately if the caller has stopped
+        // waiting.
         tokio::spawn(async move {
             let until_open = shard.talk.lock().until_open();
             if let Some(until_open) = until_open {
-                // An error says that it is open.
+                // The sender is dropped when the stream opens.
                 let _ = until_open.await;
             }
-            // One that is late would cut whoever has the client id by then.
+            // A late claim would cut whichever connection holds the client id by then.
             if !tell.is_closed()
                 && let Ok(logged) = shard.submit_claim(&claimant, &wish, until).await
             {
@@ -126,8 +131,10 @@ impl Shard {
         }
     }
 
-    /// On a new stream the log has said which connections have their client ids, of those that were claimed up to here. The others were
-    /// taken over; or this node was silent for so long that their clients count as away, and they go on if nobody came meanwhile.
+    /// Reclaims client ids on a new stream. `held` lists the claims up to `until` that the log still
+    /// considers valid. The others were either taken over, or this node was silent for so long that their
+    /// clients count as offline. Those clients continue unless another connection has claimed the id
+    /// meanwhile.
     pub(super) fn claim_back(self: &Arc<Shard>, held: &HashSet<Position>, until: Position) {
         let lost = self.talk.lock().claimed(|claim| claim <= until && !held.contains(&claim));
         for (claim, entry) in lost {
@@ -136,7 +143,7 @@ impl Shard {
             tokio::spawn(async move {
                 match returned.await.map(|logged| logged.outcome) {
                     Ok(Outcome::TakenOver) => shard.cut(claim, Shut::TakenOver),
-                    // The session was to end with its connection, and did.
+                    // The session was set to end with its connection, and has ended.
                     Ok(Outcome::Unknown) => shard.cut(claim, Shut::Lapsed),
                     _ => {}
                 }
@@ -144,7 +151,7 @@ impl Shard {
         }
     }
 
-    /// Nobody waits for the answer beyond `until`.
+    /// Submits a claim. The caller does not wait for the response beyond `until`.
     fn submit_claim(
         &self,
         entry: &Arc<Entry>,
@@ -192,7 +199,8 @@ impl Held {
             Outcome::TakenOver => return Err(NotHeld::Busy),
             _ => return Err(NotHeld::Refused),
         };
-        // Until the client is let in. A session that it does not know of is not to be there when it comes back.
+        // These apply until the client is accepted. A new session that the client never learned of must not
+        // be present when it reconnects.
         let (expiry_s, will) = (if is_present { asked_s } else { 0 }, WillReport::VOID);
         let (streams_opened, follower) = (0, None);
         Ok(Held {
@@ -211,7 +219,8 @@ impl Held {
         })
     }
 
-    /// Of a client without a kept session, which is let in now. Its id is claimed when the log has a leader.
+    /// Accepts a client without a persistent session immediately. Its id is claimed once the log has a
+    /// leader.
     fn early(
         shard: Arc<Shard>,
         entry: Arc<Entry>,
@@ -250,12 +259,13 @@ impl Held {
         self.entry.principal.tenant.as_str()
     }
 
-    /// Whether the log keeps what waits for the client.
+    /// Whether the log stores the client's queued messages.
     pub(crate) fn is_kept(&self) -> bool {
         self.is_present || self.asked_s > 0
     }
 
-    /// Present where the log keeps what waits for the client, once the session has [begun](Held::begin).
+    /// Returns the follower if the log stores the client's queued messages and the session has
+    /// [begun](Held::begin).
     pub(crate) fn follower(&self) -> Option<&Arc<Follower>> {
         self.follower.as_ref()
     }
@@ -268,7 +278,7 @@ impl Held {
         Session { tenant: self.tenant(), number: self.number, claim: self.claim }
     }
 
-    /// The client is let in: from now on its messages come. What there was of its session.
+    /// Starts message delivery once the client is accepted. Returns the resumed session, if there is one.
     pub(crate) async fn begin(&mut self) -> Result<Option<Continued>, NotHeld> {
         let resumed = if self.is_present { Some(self.read().await?) } else { None };
         (self.expiry_s, self.will) = (self.asked_s, WillReport::UNCHECKED);
@@ -292,7 +302,7 @@ impl Held {
         Ok(Some((subscriptions, state)))
     }
 
-    /// Hands a message of the client to the log, for members of these shared subscriptions too.
+    /// Submits a client's message to the log, also for members of the shared subscriptions in `groups`.
     pub(super) fn publish(
         &self,
         message: &Message,
@@ -307,7 +317,7 @@ impl Held {
         self.shard.command(&Command::Publish(publish))
     }
 
-    /// The client subscribes. `None`: the log does not keep its session.
+    /// Adds a subscription. Returns `None` if the log does not store the session.
     pub(crate) fn subscribe(
         &self,
         filter: &TopicFilter,
@@ -325,14 +335,15 @@ impl Held {
         Some(told)
     }
 
-    /// The client does not subscribe any more. `None`: the log does not keep its session.
+    /// Removes a subscription. Returns `None` if the log does not store the session.
     pub(crate) fn unsubscribe(&self, filter: &TopicFilter) -> Option<oneshot::Receiver<Logged>> {
         self.shard.part(self.follower.as_ref()?, filter);
         let (session, filter) = (self.session(), filter.as_str());
         Some(self.shard.command(&Command::Unsubscribe { session, filter }))
     }
 
-    /// Retained messages of this topic filter were read, and the next ones are behind this topic: they wait for the session from now on.
+    /// Queues retained messages that were read for `filter` for the session, and records that reading
+    /// continues after the topic `next`.
     pub(crate) fn fetch(
         &self,
         filter: &TopicFilter,
@@ -365,13 +376,13 @@ impl Held {
         Some(waits.boxed())
     }
 
-    /// Messages of QoS 2 are about to be sent under these identifiers.
+    /// Records the packet identifiers of QoS 2 messages that are about to be sent.
     pub(crate) fn send(&self, exchanges: &[(PacketId, u64)]) -> oneshot::Receiver<Logged> {
         let exchanges = exchanges.iter().map(|sent| exchange(*sent, false)).collect();
         self.shard.command(&Command::Sent { session: self.session(), exchanges })
     }
 
-    /// The connection ends before these messages of QoS 1 are acknowledged.
+    /// Records the QoS 1 messages that are still unacknowledged when the connection ends.
     pub(crate) fn leave(&self, exchanges: impl Iterator<Item = (PacketId, u64)>) {
         let exchanges: Vec<_> = exchanges.map(|sent| exchange(sent, true)).collect();
         if self.follower.is_some() && !exchanges.is_empty() {
@@ -379,13 +390,14 @@ impl Held {
         }
     }
 
-    /// The client has the messages with these identifiers.
+    /// Records that the client has received the messages with these packet identifiers.
     pub(crate) fn receive(&self, packet_ids: &[PacketId]) -> oneshot::Receiver<Logged> {
         let packet_ids = packet_ids.iter().map(|packet_id| packet_id.get()).collect();
         self.shard.command(&Command::Received { session: self.session(), packet_ids })
     }
 
-    /// The client may use these identifiers for other messages of QoS 2. The answer to the last one says so of all.
+    /// Frees these packet identifiers for the client's next QoS 2 messages. Returns the response to the last
+    /// command, which covers all of them.
     pub(crate) fn forget(&self, packet_ids: &[PacketId]) -> Option<oneshot::Receiver<Logged>> {
         let mut last = None;
         for packet_id in packet_ids {
@@ -395,7 +407,7 @@ impl Held {
         last
     }
 
-    /// The session has come so far.
+    /// Reports the session's delivery progress to the log.
     pub(crate) fn report(&self, progress: Progress) {
         let Some(follower) = &self.follower else { return };
         let (floor, finished) = follower.finish(progress.finished);
@@ -403,7 +415,7 @@ impl Held {
         self.shard.tell(&Command::Progress { session: self.session(), floor, finished, completed });
     }
 
-    /// Gives the client id back when the connection has ended. The session is kept for so long.
+    /// Releases the client id after the connection has ended. The session is stored for `expiry_s` seconds.
     pub(crate) fn end(mut self, expiry_s: u32, will: WillReport, streams_opened: u32) {
         (self.expiry_s, self.will, self.streams_opened) = (expiry_s, will, streams_opened);
     }

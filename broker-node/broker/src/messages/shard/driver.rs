@@ -1,4 +1,4 @@
-//! The stream to the replica that leads the log: opened, read, and opened anew.
+//! Opens, reads and reopens the stream to the leader of the message log.
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::Pin;
@@ -27,21 +27,22 @@ use crate::messages::Publisher;
 use crate::messages::mesh::{Keeper, kept_group_notice, kept_notice};
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Short beside an election: clients wait for what is lost here.
+/// Short compared with an election, because clients wait during this backoff.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// A replica that does not open the stream within this time is lost.
+/// A replica that does not open the stream within this time is considered unavailable.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Renewals in one lease.
+/// The number of renewals per lease duration.
 const RENEWALS: u32 = 3;
-/// Bytes of a message between this node and a replica: the largest that MQTT permits, and what is said of it.
+/// The maximum size in bytes of a frame to or from a replica: the largest message that MQTT permits, plus
+/// metadata.
 const FRAME_MAX: usize = PACKET_SIZE_MAX as usize + 1024 * 1024;
 
-/// Asks a replica about messages.
+/// Creates a client for a replica's message service.
 pub(super) fn client(replica: Channel) -> MessagesClient<Channel> {
     MessagesClient::new(replica).max_decoding_message_size(FRAME_MAX)
 }
 
-/// What this node says on one stream.
+/// The outgoing half of a stream.
 struct Outgoing {
     shard: Arc<Shard>,
     stream: u64,
@@ -55,22 +56,22 @@ impl Stream for Outgoing {
     }
 }
 
-/// The side of one stream that listens.
+/// The incoming half of a stream.
 struct Listener<'a> {
     shard: &'a Arc<Shard>,
-    /// The number of the last renewal of this process, on whatever stream.
+    /// The sequence number of this process's last renewal, across all streams.
     sequence: &'a mut u64,
-    /// Renewals that are not answered, with the moment before each was sent.
+    /// Outstanding renewals, each with the time just before it was sent.
     renewals: VecDeque<(u64, Now)>,
     heard: Instant,
-    /// Everything that kept sessions want was said.
+    /// Whether the interest of persistent sessions has been fully announced.
     is_announced: bool,
-    /// Connections that have their client ids, as far as was said.
+    /// The claims that the log has confirmed so far.
     held: HashSet<Position>,
 }
 
 impl Shard {
-    /// Keeps a stream open to whoever leads, from when the log is first needed on. Never returns.
+    /// Keeps a stream open to the current leader, starting when the log is first needed. Never returns.
     pub(crate) async fn run(self: Arc<Shard>) {
         self.needed.notified().await;
         let (mut pause, mut sequence) = (PAUSE_MIN, 0);
@@ -99,7 +100,7 @@ impl Shard {
         }
     }
 
-    /// Makes the replica with this address the next one to be asked. False: there is none.
+    /// Selects the replica with this address for the next attempt. Returns `false` if it is unknown.
     fn prefer(&self, leader: &str) -> bool {
         for _ in self.leader.addresses() {
             match self.leader.current() {
@@ -110,7 +111,7 @@ impl Shard {
         false
     }
 
-    /// The connection that was claimed here has lost its client id.
+    /// Cuts the connection that made this claim, because it has lost its client id.
     pub(super) fn cut(&self, claim: Position, why: Shut) {
         let entry = self.talk.lock().claimant(claim).cloned();
         if entry.is_some_and(|entry| entry.cut(why)) {
@@ -118,12 +119,12 @@ impl Shard {
         }
     }
 
-    /// Publishes the will of a client that is gone to all who are not served by the log.
+    /// Publishes a disconnected client's will to all subscribers that the log does not serve.
     fn publish_will(&self, tenant: &str, position: Position, will: Bytes) {
         let (Ok(tenant), Some(will)) = (tenant.parse::<TenantName>(), self.epoch.decode(will)) else {
             return tracing::error!(tenant, "the log sent a will that cannot be read");
         };
-        // Until the log authorizes wills, it passes on whatever a node of an earlier release stored.
+        // Until the log authorizes wills, it forwards whatever a node of an earlier release stored.
         if will.topic().is_system() {
             self.metrics.dropped_wills(WillDenial::ReservedTopic).inc();
             return self.tell(&Command::Spoken(position));
@@ -153,7 +154,7 @@ impl<'a> Listener<'a> {
         Listener { shard, sequence, renewals, heard, is_announced: false, held: HashSet::new() }
     }
 
-    /// Until the stream ends; why.
+    /// Reads the stream until it ends, and returns the reason.
     async fn listen(&mut self, replica: Channel) -> Status {
         let Err(status) = self.try_listen(replica).await;
         status
@@ -165,7 +166,8 @@ impl<'a> Listener<'a> {
         let opening = client.serve(Outgoing { shard: self.shard.clone(), stream });
         let opened = timeout(OPEN_TIMEOUT, opening).await;
         let mut frames = opened.map_err(|_| Status::unavailable("no answer to Serve"))??.into_inner();
-        // From here on it says what kept sessions want, from the beginning: until that is complete they may want everything.
+        // The leader now announces the interest of persistent sessions from scratch. Until it has finished,
+        // they are assumed to want every message.
         self.shard.mesh.begin_kept();
         self.shard.talk.lock().open();
         self.heard = Instant::now();
@@ -188,7 +190,7 @@ impl<'a> Listener<'a> {
         }
     }
 
-    /// A replica that is silent, or that does not lead any more, keeps a stream open that renews nothing.
+    /// Detects a replica that is silent or no longer the leader. Its stream stays open but renews no lease.
     fn check_life(&self, lease: Duration) -> Result<(), Status> {
         if self.heard.elapsed() > lease {
             return Err(Status::unavailable("the replica is silent"));
@@ -202,7 +204,7 @@ impl<'a> Listener<'a> {
 
     fn renew(&mut self) {
         *self.sequence += 1;
-        // The lease counts from before the request leaves.
+        // The lease is measured from before the request is sent.
         self.renewals.push_back((*self.sequence, clock::now()));
         self.shard.talk.lock().say(&Up::Renew(*self.sequence));
     }
@@ -259,7 +261,7 @@ impl<'a> Listener<'a> {
         Ok(())
     }
 
-    /// All that kept sessions want is known here, up to this entry.
+    /// Confirms that this node knows the interest of persistent sessions up to this log index.
     fn acknowledge(&mut self, index: u64) {
         if !std::mem::replace(&mut self.is_announced, true) {
             self.shard.mesh.complete_kept();

@@ -1,4 +1,4 @@
-//! A connected session whose messages of QoS 1 and 2 come from the log: what it follows, and how far it has come.
+//! A connected session whose QoS 1 and 2 messages come from the message log: its queues and its progress.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -10,55 +10,58 @@ use revoq_shard::{Cursor, Position};
 
 use crate::access::Entry;
 
-/// Messages that may wait here for the session; beyond that it reads them from the log once it has room.
+/// The maximum number of messages buffered for a session. It reads further ones from the log once it has
+/// room.
 const WAITING_MAX: usize = 256;
-/// Their bytes, likewise.
+/// The corresponding limit in bytes.
 const WAITING_BYTES_MAX: usize = 1024 * 1024;
 
-/// See the module.
+/// Reads the queues of one connected session.
 pub(crate) struct Follower {
     entry: Arc<Entry>,
-    /// The number of the session.
+    /// The session number.
     pub(super) session: Position,
     inflow: Mutex<Inflow>,
 }
 
 struct Inflow {
     cursor: Cursor,
-    /// Everything up to here was taken out of the log.
+    /// Everything up to this position has been read from the log.
     taken: Position,
-    /// The leader sends all that comes into its queues. Before that, one message could overtake another.
+    /// Whether the leader is pushing every new message in the session's queues. Until it is, messages could
+    /// arrive out of order.
     is_fed: bool,
-    /// Subscriptions that the log has not answered: what comes by those is known only then.
+    /// The number of subscriptions awaiting the log's response. Their queues are unknown until then.
     subscribing: usize,
-    /// What the client subscribes to, and the number of the queue, once that is known.
+    /// The client's subscriptions, each with its queue number once that is known.
     filters: HashMap<TopicFilter, (SubscriptionTerms, Option<Position>)>,
-    /// The same by queue.
+    /// The same subscriptions, by queue.
     queues: BTreeMap<Position, SubscriptionTerms>,
-    /// To be handed to the session, in order.
+    /// Deliveries to pass to the session, in order.
     waiting: VecDeque<Delivery>,
     bytes: usize,
-    /// Messages that were taken out of the log and are not done with.
+    /// Messages that have been read from the log but not completed.
     unfinished: BTreeSet<u64>,
-    /// Messages that were sent on an earlier connection, as far as pages may still have them: also one that is done with since.
+    /// Messages sent on an earlier connection that pages may still contain, even if they were completed
+    /// since.
     sent: BTreeSet<u64>,
-    /// Those that came to nothing here.
+    /// Messages that were dropped here without being delivered.
     dropped: Vec<u64>,
 }
 
-/// A message as the log has it.
+/// A message as stored in the log.
 pub(super) struct Stored<'a> {
     pub(super) position: Position,
     /// The session that published it, or [`Position::START`].
     pub(super) publisher: Position,
     pub(super) queues: &'a [Position],
     pub(super) message: &'a Arc<Message>,
-    /// It was retained when the session subscribed.
+    /// Whether it is a retained message, delivered because the session subscribed.
     pub(super) is_retained: bool,
 }
 
 impl Stored<'_> {
-    /// For a subscription to one of its queues.
+    /// Builds the delivery for a subscription to one of its queues.
     fn delivery(&self, terms: &SubscriptionTerms, is_own: bool) -> Option<Delivery> {
         if self.is_retained {
             return Some(Delivery::retained(self.message, terms));
@@ -68,8 +71,8 @@ impl Stored<'_> {
 }
 
 impl Follower {
-    /// Of a session that begins, or goes on. Everything up to `taken` was taken out of the log, and so were the messages at the
-    /// positions `sent`, which were sent on an earlier connection.
+    /// Creates the follower of a new or resumed session. Everything up to `taken` has been read from the log,
+    /// as have the messages at the positions in `sent`, which were sent on an earlier connection.
     pub(super) fn new(
         entry: Arc<Entry>,
         session: Position,
@@ -79,7 +82,7 @@ impl Follower {
         Follower { entry, session, inflow: Mutex::new(Inflow::new(cursor, taken, sent)) }
     }
 
-    /// The client subscribes. Messages come once the queue is known.
+    /// Adds a subscription. Its messages arrive once its queue is known.
     pub(super) fn subscribe(&self, filter: &TopicFilter, terms: SubscriptionTerms) {
         let mut inflow = self.inflow.lock();
         inflow.subscribing += 1;
@@ -87,7 +90,8 @@ impl Follower {
         inflow.filters.insert(filter.clone(), (terms, queue));
     }
 
-    /// The log has answered. The queue that takes the place of another, and that one; `None`: the client has left meanwhile.
+    /// Records the queue that the log assigned to a subscription. Returns the queue that it replaces, if any,
+    /// or `None` if the client has unsubscribed meanwhile.
     pub(super) fn join(&self, filter: &TopicFilter, queue: Option<Position>) -> Option<Option<Position>> {
         let mut inflow = self.inflow.lock();
         inflow.subscribing -= 1;
@@ -101,7 +105,7 @@ impl Follower {
         Some(replaced)
     }
 
-    /// The client does not subscribe to it any more. The queue by which it waited.
+    /// Removes a subscription and returns its queue.
     pub(super) fn unsubscribe(&self, filter: &TopicFilter) -> Option<Position> {
         let mut inflow = self.inflow.lock();
         let (_, queue) = inflow.filters.remove(filter)?;
@@ -109,12 +113,12 @@ impl Follower {
         queue
     }
 
-    /// Every queue by which it waits.
+    /// Returns all of the session's queues.
     pub(super) fn queues(&self) -> Vec<Position> {
         self.inflow.lock().queues.keys().copied().collect()
     }
 
-    /// A message was stored just now. The session may have it by another queue already.
+    /// Offers a newly stored message. The session may already have it through another queue.
     pub(super) fn offer(&self, stored: &Stored<'_>) {
         let mut inflow = self.inflow.lock();
         let has_room = inflow.waiting.len() < WAITING_MAX && inflow.bytes < WAITING_BYTES_MAX;
@@ -130,18 +134,19 @@ impl Follower {
         }
     }
 
-    /// The leader is asked for more queues, or by another stream.
+    /// Stops accepting pushed messages while more queues are requested from the leader, or a new stream
+    /// starts.
     pub(super) fn starve(&self) {
         self.inflow.lock().is_fed = false;
     }
 
-    /// From here on it sends everything.
+    /// Records that the leader pushes every message from this position on.
     pub(super) fn feed(&self, from: Position) {
         self.inflow.lock().is_fed = true;
         self.miss(from);
     }
 
-    /// What was stored up to here may not have been sent.
+    /// Records that messages up to this position may not have been pushed.
     pub(super) fn miss(&self, until: Position) {
         let mut inflow = self.inflow.lock();
         inflow.cursor.miss(until);
@@ -152,13 +157,13 @@ impl Follower {
         }
     }
 
-    /// Where the next page begins, if one is to be read now.
+    /// Returns the start of the next page, if one should be read now.
     pub(crate) fn next_page(&self) -> Option<Position> {
         let inflow = self.inflow.lock();
         inflow.cursor.next_page().filter(|_| inflow.waiting.is_empty() && inflow.subscribing == 0)
     }
 
-    /// A page was read that is complete up to here.
+    /// Adds the messages of a page that is complete up to `until`.
     pub(super) fn take_page<'a>(&self, messages: impl Iterator<Item = Stored<'a>>, until: Position) {
         let mut inflow = self.inflow.lock();
         for stored in messages {
@@ -170,7 +175,7 @@ impl Follower {
         inflow.taken = inflow.taken.max(until);
     }
 
-    /// The next message for the session, if that `takes` it.
+    /// Removes and returns the next delivery, if `takes` accepts it.
     pub(crate) fn next_if(&self, takes: impl FnOnce(&Delivery) -> bool) -> Option<Delivery> {
         let mut inflow = self.inflow.lock();
         let delivery = inflow.waiting.pop_front_if(|delivery| takes(delivery))?;
@@ -178,7 +183,7 @@ impl Follower {
         Some(delivery)
     }
 
-    /// Takes out what the client may not have any more.
+    /// Drops the deliveries that the client is no longer authorized to receive.
     pub(crate) fn withdraw(&self, may_have: impl Fn(&Delivery) -> bool) {
         let mut inflow = self.inflow.lock();
         let all = std::mem::take(&mut inflow.waiting);
@@ -188,12 +193,13 @@ impl Follower {
         inflow.dropped.extend(taken.iter().filter_map(Delivery::position));
     }
 
-    /// Whether messages came to nothing of which the log does not know that.
+    /// Whether any dropped messages have not been reported to the log yet.
     pub(crate) fn has_dropped(&self) -> bool {
         !self.inflow.lock().dropped.is_empty()
     }
 
-    /// Up to where everything is done with, now that these are; and everything that is done with since the last call.
+    /// Marks messages as completed. Returns the position up to which everything is complete, and all messages
+    /// completed or dropped since the last call.
     pub(super) fn finish(&self, mut finished: Vec<u64>) -> (Position, Vec<Position>) {
         let mut inflow = self.inflow.lock();
         finished.append(&mut inflow.dropped);
@@ -221,13 +227,14 @@ impl Inflow {
         }
     }
 
-    /// Everything up to here is done with. Between messages that are sent again there may be others, which no page has brought yet.
+    /// The position up to which everything is complete. Between resent messages there may be others that no
+    /// page has returned yet.
     fn floor(&self) -> Position {
         let before_first = self.unfinished.first().map(|first| Position(first.saturating_sub(1)));
         before_first.map_or(self.taken, |before| before.min(self.taken))
     }
 
-    /// One delivery, however many of the client's filters match.
+    /// Queues a single delivery, however many of the client's filters match.
     fn take(&mut self, stored: &Stored<'_>, session: Position) {
         let Stored { position, publisher, queues, message, .. } = stored;
         let is_own = *publisher == session;

@@ -1,19 +1,20 @@
-//! The replicated log of messages, as one broker node uses it: the home of sessions, queues, retained messages and wills where the
-//! setting `sessions` says so.
+//! A broker node's client for the replicated message log. The log stores sessions, queues, retained messages
+//! and wills if the `sessions` setting selects it.
 //!
 //! ```text
-//!  connections ── commands ──▶ Talk ── one stream ──▶ the replica that leads
+//!  connections ── commands ──▶ Talk ── one stream ──▶ the leader
 //!       ▲                                                  │
-//!       ├── answers, who is cut, wills ◀───────────────────┤
-//!       └── what kept sessions want ◀── table of interest ◀┘
+//!       ├── responses, cuts, wills ◀───────────────────────┤
+//!       └── persistent subscriptions ◀── interest table ◀──┘
 //! ```
 //!
-//! - [`Shard::command`] hands the log a command, and says what came of it. Commands are sent until they are answered, in order, to
-//!   whoever leads.
-//! - [`Shard::is_wanted`] says whether kept sessions may want a message. While the node has no lease for that, they may want all.
-//! - [`Held`] is a client id that a connection of this node has in the log.
-//! - [`Follower`] is a session that is connected here, and whose messages come from the log.
-//! - [`Outflow`] has what a client publishes until it has gone out.
+//! - [`Shard::command`] submits a command and returns its result. Commands are sent to the current leader in
+//!   order, and resent until it responds.
+//! - [`Shard::is_wanted`] tells whether persistent sessions may want a message. While the node has no lease
+//!   on their interest, they are assumed to want every message.
+//! - [`Held`] is a local connection's claim on a client id in the log.
+//! - [`Follower`] is a locally connected session whose messages come from the log.
+//! - [`Outflow`] holds a client's published messages until they are routed.
 
 mod claims;
 mod driver;
@@ -51,27 +52,29 @@ use queues::Queues;
 pub(crate) use reading::{RetainedPage, Subscribed};
 use talk::{Talk, Then, Waiter};
 
-/// A node that stops waits no longer until its clients are away in the log too: it finds that out by itself.
+/// The longest that a stopping node waits for the log to record its clients as offline. After that, the log
+/// detects it by itself.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// See the module.
+/// The client for the message log.
 pub(crate) struct Shard {
-    /// Drawn at the start of the process.
+    /// Generated randomly at process start.
     incarnation: [u8; 16],
-    /// For reads, which any replica answers.
+    /// For reads, which any replica can serve.
     replicas: ControlChannel,
-    /// The same replicas; the preferred one leads, as far as is known.
+    /// The same replicas, preferring the presumed leader.
     leader: ControlChannel,
-    /// Locked before `talk`, where both are.
+    /// Lock order: `queues` before `talk`.
     queues: Mutex<Queues>,
     talk: Mutex<Talk>,
-    /// So much is unanswered that clients had better wait. The same as in `talk`, for those who only look.
+    /// Whether so many commands are outstanding that clients should wait. Mirrors `talk`, for lock-free
+    /// reads.
     is_full: AtomicBool,
     /// Notified when the log is first needed.
     needed: Notify,
     pages: Pages,
-    /// For how long the table of interest holds.
+    /// How long the interest table remains valid.
     freshness: Freshness,
     epoch: ClusterEpoch,
     mesh: Arc<Mesh>,
@@ -80,10 +83,10 @@ pub(crate) struct Shard {
     metrics: Arc<Metrics>,
 }
 
-/// What it is made of.
+/// The dependencies of a [`Shard`].
 pub(crate) struct Parts {
     pub(crate) channel: ControlChannel,
-    /// The number of this node.
+    /// This node's id.
     pub(crate) node: u64,
     pub(crate) epoch: ClusterEpoch,
     pub(crate) mesh: Arc<Mesh>,
@@ -92,10 +95,10 @@ pub(crate) struct Parts {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// What came of a command.
+/// The result of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Logged {
-    /// Where it stands in the log.
+    /// The command's position in the log.
     pub(crate) position: Position,
     pub(crate) outcome: Outcome,
 }
@@ -121,20 +124,20 @@ impl Shard {
         }
     }
 
-    /// The log is needed from now on.
+    /// Starts connecting to the log, if that has not happened yet.
     pub(crate) fn begin_to_listen(&self) {
-        // Kept for the driver, if that does not run yet. It waits for it once.
+        // The permit is stored if the driver is not running yet. The driver waits for it only once.
         self.needed.notify_one();
     }
 
-    /// Hands a command to the log. What comes out resolves when the log has it, however long there is no leader.
+    /// Submits a command. The receiver resolves when the log has stored it, however long there is no leader.
     pub(crate) fn command(&self, command: &Command<'_>) -> oneshot::Receiver<Logged> {
         let (tell, told) = oneshot::channel();
         self.submit(command, Some(Waiter { tell, then: Then::Nothing }));
         told
     }
 
-    /// The same where nobody waits for the answer.
+    /// Submits a command without waiting for the response.
     pub(crate) fn tell(&self, command: &Command<'_>) {
         self.submit(command, None);
     }
@@ -146,7 +149,7 @@ impl Shard {
         talk.wake();
     }
 
-    /// The log has answered a command.
+    /// Handles the log's response to a command.
     fn answer(&self, number: u64, logged: Logged) {
         let mut talk = self.talk.lock();
         let waiter = talk.answered(number, &logged);
@@ -160,33 +163,34 @@ impl Shard {
             };
             self.join(&follower, &filter, queue);
         }
-        // Whoever asked may be gone.
+        // The caller may be gone.
         let _ = tell.send(logged);
     }
 
-    /// The log's time after `wait`, in ms, or somewhat earlier. `None` until the leader has granted a lease.
+    /// A lower bound on the log's time after `wait`, in milliseconds. `None` until the leader has granted a
+    /// lease.
     pub(crate) fn time_after(&self, wait: Duration) -> Option<u64> {
         self.talk.lock().time_after(wait)
     }
 
-    /// Whether clients may go on to publish what the log is to have.
+    /// Whether clients may continue to publish messages that the log must store.
     #[inline]
     pub(crate) fn has_room(&self) -> bool {
         !self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Resolves when there is room, or may be.
+    /// Resolves when there may be room again.
     pub(crate) fn until_room(&self) -> oneshot::Receiver<()> {
         self.talk.lock().until_room()
     }
 
-    /// Whether the table of interest holds and says everything.
+    /// Whether the interest table is valid and complete.
     #[cfg(test)]
     pub(crate) fn is_current(&self) -> bool {
         self.freshness.permitted(clock::now()) == Permitted::Fresh && self.mesh.is_kept_known()
     }
 
-    /// Resolves when the log has answered everything; a node that stops waits no longer than this for it.
+    /// Resolves when the log has responded to every command, or after `ANSWERED_WITHIN`. Used at shutdown.
     pub(crate) async fn until_answered(&self) {
         let end = Instant::now() + ANSWERED_WITHIN;
         while !self.talk.lock().is_quiet() && Instant::now() < end {
@@ -194,7 +198,8 @@ impl Shard {
         }
     }
 
-    /// Whether kept sessions may want a message. The table is read first: who subscribed since waits until the lease is over.
+    /// Whether persistent sessions may want a message. The table is read before the lease is checked: a
+    /// subscription that is missing from the table waits until the lease expires.
     pub(crate) fn is_wanted(&self, space: &Space, message: &Message) -> bool {
         message.qos() > QoS::AtMostOnce
             && (space.is_kept(message) || self.freshness.permitted(clock::now()) != Permitted::Fresh)

@@ -1,12 +1,12 @@
-//! From a client's PUBLISH to the log and to other clients.
+//! Routes a client's PUBLISH to the message log and to other clients.
 //!
-//! | message | to other clients | to the log | acknowledged |
+//! | message | sent to other clients | sent to the log | acknowledged |
 //! |---|---|---|---|
-//! | no kept session wants it | at once | no | when queues have it |
-//! | one does | at once | yes | when it is stored |
-//! | with RETAIN, or QoS 2 from a kept session | when it is stored | yes | when it is stored |
+//! | wanted by no persistent session | immediately | no | once queued |
+//! | wanted by a persistent session | immediately | yes | once stored |
+//! | with RETAIN, or QoS 2 from a persistent session | once stored | yes | once stored |
 //!
-//! What a client publishes behind a message that is not out yet waits for that, so that its messages keep their order.
+//! A message waits for all earlier messages from the same client, which preserves their order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ use tokio::time::timeout;
 use super::{Held, Logged, Shard};
 use crate::messages::{Publisher, Space};
 
-/// A message of QoS 0 waits no longer for the log: nobody is told what became of it anyway.
+/// The longest that a QoS 0 message waits for the log. Its publisher is not told the outcome anyway.
 const UNACKNOWLEDGED_WAIT: Duration = Duration::from_secs(1);
-/// Messages of one client that may wait to go out, ...
+/// The maximum number of pending messages per client.
 const PENDING_MAX: usize = 1_000;
-/// ... and their bytes. One is always taken.
+/// The corresponding limit in bytes. One message is always accepted.
 const PENDING_BYTES_MAX: usize = 1024 * 1024;
 
-/// Messages of one client that have not gone to others yet, in order.
+/// One client's messages that have not been routed yet, in order.
 #[derive(Default)]
 pub(crate) struct Outflow {
     pending: VecDeque<Pending>,
@@ -41,22 +41,22 @@ pub(crate) struct Outflow {
 struct Pending {
     message: Arc<Message>,
     token: Option<PublishToken>,
-    /// What the log makes of it. `None` comes out where that is not known in time.
+    /// The log's response. Resolves to `None` if it does not arrive in time.
     logged: Option<BoxFuture<'static, Option<Logged>>>,
-    /// It goes out once the log has it.
+    /// Whether the message is routed only after the log has stored it.
     is_log_first: bool,
-    /// Shared subscriptions for whose members the log has it.
+    /// The shared subscriptions for which the log stores the message.
     groups: Vec<u64>,
 }
 
-/// What the client is told of a message that has gone out; without a code it is told nothing.
+/// The reason code with which to acknowledge a routed message. Without a code, no acknowledgement is sent.
 pub(crate) enum Verdict {
     Now(Option<ReasonCode>),
     Later(BoxFuture<'static, Option<ReasonCode>>),
 }
 
 impl Outflow {
-    /// Takes a message that the client may publish, and hands it to the log if that is to have it.
+    /// Enqueues an authorized message, and submits it to the log if it must be stored.
     pub(crate) fn push(
         &mut self,
         (held, space): (&Held, &Space),
@@ -79,7 +79,7 @@ impl Outflow {
         self.pending.push_back(Pending { message, token, logged, is_log_first, groups });
     }
 
-    /// Whether so much waits that the client had better wait too.
+    /// Whether the backlog is long enough to apply backpressure to the client.
     pub(crate) fn is_long(&self) -> bool {
         self.pending.len() > 1 && (self.pending.len() >= PENDING_MAX || self.bytes >= PENDING_BYTES_MAX)
     }
@@ -88,7 +88,7 @@ impl Outflow {
         self.pending.is_empty()
     }
 
-    /// Publishes the next message when its turn has come. `None`: there is none.
+    /// Publishes the next message once it is ready. Returns `None` if the queue is empty.
     pub(crate) fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
@@ -111,7 +111,7 @@ impl Outflow {
         };
         self.bytes -= message.size();
         if outcome.is_some_and(|outcome| !matches!(outcome, Outcome::Published(_))) {
-            // It was refused, and nobody has it.
+            // The log rejected the message, so it is delivered to no one.
             return Poll::Ready(Some((
                 token,
                 Verdict::Now(outcome.and_then(|outcome| reason(outcome, false))),
@@ -120,7 +120,8 @@ impl Outflow {
         let published = space.publish_logged((&message, position), &groups, from);
         let is_wanted = published.is_wanted;
         let outcome = outcome.unwrap_or(Outcome::Published(false));
-        // With QoS 2 not for room at other nodes: what the client is not told before its connection ends it would publish again.
+        // QoS 2 does not wait for room at other nodes: if the connection ended before the acknowledgement,
+        // the client would publish the message again.
         let room = published.room.filter(|_| token.is_some() && message.qos() == QoS::AtLeastOnce);
         let verdict = match (logged, room) {
             (None, None) => Verdict::Now(reason(outcome, is_wanted)),
@@ -139,17 +140,19 @@ impl Outflow {
         Poll::Ready(Some((token, verdict)))
     }
 
-    /// The client's connection has ended: what is left goes out all the same.
+    /// Publishes the remaining messages after the client's connection has ended.
     pub(crate) async fn finish(mut self, space: Arc<Space>, from: Publisher) {
-        // Its place may be another client's by now.
+        // Its router slot may belong to another client by now.
         let from = Publisher { target: None, ..from };
         while poll_fn(|cx| self.poll_next(cx, &space, from)).await.is_some() {}
     }
 }
 
 impl Shard {
-    /// Publishes a message that no client published, as if one without a kept session had. The code is that of an
-    /// acknowledgement. It comes when the message is taken: if the log is to have it and has no leader, that may be late.
+    /// Publishes a message that did not come from a client, as if from a client without a persistent session.
+    ///
+    /// Returns the acknowledgement's reason code once the message is accepted. That may take long if the log
+    /// must store the message and has no leader.
     pub(crate) async fn publish(&self, tenant: &TenantName, message: Arc<Message>) -> Option<ReasonCode> {
         let (space, from) = (self.router.space(tenant), Publisher::default());
         space.show(&message, None);
@@ -173,7 +176,7 @@ impl Shard {
     }
 }
 
-/// The code of the acknowledgement. `None`: there is none, because another connection has the session.
+/// Returns the acknowledgement's reason code, or `None` if another connection has taken over the session.
 fn reason(outcome: Outcome, is_wanted: bool) -> Option<ReasonCode> {
     match outcome {
         Outcome::Published(is_kept) if is_kept || is_wanted => Some(ReasonCode::Success),

@@ -1,4 +1,5 @@
-//! Pages of kept sessions, read for many at a time: after an election every connected one wants to know whether it has missed anything.
+//! Batches the page reads of persistent sessions. After an election, every connected session checks whether
+//! it has missed messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,14 +12,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::driver::client;
 use super::reading::READ;
 
-/// Calls at a time, ...
+/// The maximum number of concurrent calls.
 const CALLS_MAX: usize = 4;
-/// ... and the pages of one.
+/// The maximum number of pages per call.
 const TOGETHER_MAX: usize = 500;
 
 type Asked = (PageRequest, oneshot::Sender<PageReply>);
 
-/// See the module.
+/// The queue of pending page requests.
 #[derive(Clone)]
 pub(super) struct Pages {
     waiting: Arc<Mutex<VecDeque<Asked>>>,
@@ -30,7 +31,7 @@ impl Pages {
         Pages { waiting: Arc::default(), calls: Arc::new(Semaphore::new(CALLS_MAX)) }
     }
 
-    /// Reads one, together with what others ask for meanwhile. `None`: no replica has answered.
+    /// Reads a page, batched with concurrent requests. Returns `None` if no replica responded.
     pub(super) async fn read(&self, replicas: &ControlChannel, request: PageRequest) -> Option<PageReply> {
         let (tell, mut told) = oneshot::channel();
         self.waiting.lock().push_back((request, tell));
@@ -38,14 +39,14 @@ impl Pages {
             biased;
             page = &mut told => page.ok(),
             call = self.calls.clone().acquire_owned() => {
-                // By itself: the others want their pages also if this session ends.
+                // In a separate task, because other sessions need their pages even if this one ends.
                 tokio::spawn(self.clone().read_all(replicas.clone(), call.ok()?));
                 told.await.ok()
             }
         }
     }
 
-    /// Until nobody waits.
+    /// Sends batches until no request is pending.
     async fn read_all(self, replicas: ControlChannel, _call: OwnedSemaphorePermit) {
         loop {
             let asked: Vec<Asked> = {

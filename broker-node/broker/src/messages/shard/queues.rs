@@ -1,5 +1,5 @@
-//! Which connected sessions wait by which queues of the log. The leader sends a message once to this node, with the numbers of its
-//! queues.
+//! Maps the message log's queues to the connected sessions that read them. The leader sends each message to
+//! this node once, with the numbers of its queues.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -12,24 +12,25 @@ use revoq_shard::{Position, Up};
 use super::Shard;
 use super::follower::{Follower, Stored};
 
-/// See the module.
+/// The local readers of each queue.
 #[derive(Default)]
 pub(super) struct Queues {
     followers: HashMap<Position, Vec<Arc<Follower>>>,
-    /// By the number of the session.
+    /// Indexed by session number.
     sessions: HashMap<Position, Arc<Follower>>,
-    /// For whom the leader was asked for more queues; `None`: for all. It answers in order.
+    /// The sessions for which queues were requested from the leader, which responds in order. `None` means
+    /// all sessions.
     asked: VecDeque<Option<Arc<Follower>>>,
-    /// The last message that it sent.
+    /// The position of the last message that the leader sent.
     seen: Position,
-    /// Subscriptions on their way: with the answer the leader begins to send what comes into their queues.
+    /// The number of subscriptions in flight. The leader starts pushing a queue's messages when it responds.
     joining: usize,
-    /// Queues by which perhaps nobody waits any more.
+    /// Queues that may have no readers left.
     left: Vec<Position>,
 }
 
 impl Queues {
-    /// True if nobody waited by this queue before.
+    /// Adds a reader. Returns `true` if it is the queue's only one.
     fn add(&mut self, queue: Position, follower: &Arc<Follower>) -> bool {
         let followers = self.followers.entry(queue).or_default();
         if !followers.iter().any(|other| Arc::ptr_eq(other, follower)) {
@@ -49,12 +50,12 @@ impl Queues {
 }
 
 impl Shard {
-    /// A session begins, and waits for nothing yet.
+    /// Registers a new session, which has no queues yet.
     pub(super) fn follow(&self, follower: &Arc<Follower>) {
         self.queues.lock().sessions.insert(follower.session, follower.clone());
     }
 
-    /// A session goes on, with the queues by which it waits.
+    /// Registers a resumed session and requests its queues.
     pub(super) fn follow_again(&self, follower: &Arc<Follower>) {
         let mut queues = self.queues.lock();
         queues.sessions.insert(follower.session, follower.clone());
@@ -65,7 +66,7 @@ impl Shard {
         self.talk.lock().say(&Up::Want(wanted));
     }
 
-    /// It is not connected any more.
+    /// Unregisters a session that has disconnected.
     pub(super) fn unfollow(&self, follower: &Arc<Follower>) {
         let mut queues = self.queues.lock();
         let is_its = |other: &Arc<Follower>| Arc::ptr_eq(other, follower);
@@ -78,13 +79,14 @@ impl Shard {
         self.leave(&mut queues);
     }
 
-    /// A session is about to subscribe.
+    /// Records that a session is about to subscribe.
     pub(super) fn expect(&self, follower: &Follower, filter: &TopicFilter, terms: SubscriptionTerms) {
         self.queues.lock().joining += 1;
         follower.subscribe(filter, terms);
     }
 
-    /// The log has answered a subscription, if it took it with this queue, from which messages after `since` are the session's.
+    /// Handles the log's response to a subscription. If the log assigned a queue, the session receives that
+    /// queue's messages after `since`.
     pub(super) fn join(
         &self,
         follower: &Arc<Follower>,
@@ -94,12 +96,12 @@ impl Shard {
         let mut queues = self.queues.lock();
         queues.joining = queues.joining.saturating_sub(1);
         if queue.is_some() && queues.seen > since {
-            // The answer may have waited for other nodes, and messages have not.
+            // The response may have waited for other nodes, and messages have overtaken it.
             follower.miss(queues.seen);
         }
         match (follower.join(filter, queue), queue) {
             (Some(before), queue) => {
-                // The leader sends what comes into it since it answered.
+                // The leader has been pushing this queue's messages since it responded.
                 queue.into_iter().for_each(|queue| _ = queues.add(queue, follower));
                 before.into_iter().for_each(|before| queues.remove(before, follower));
             }
@@ -109,7 +111,7 @@ impl Shard {
         self.leave(&mut queues);
     }
 
-    /// A session does not subscribe any more.
+    /// Removes a session's subscription.
     pub(super) fn part(&self, follower: &Arc<Follower>, filter: &TopicFilter) {
         if let Some(queue) = follower.unsubscribe(filter) {
             let mut queues = self.queues.lock();
@@ -118,8 +120,8 @@ impl Shard {
         }
     }
 
-    /// Tells the leader what nobody here waits for. Not while subscriptions are on their way: the leader may count one of those
-    /// already, and would take it back.
+    /// Tells the leader which queues have no local readers. Deferred while subscriptions are in flight,
+    /// because the leader may already have added one of their queues and would remove it again.
     fn leave(&self, queues: &mut Queues) {
         if queues.joining > 0 || queues.left.is_empty() {
             return;
@@ -131,7 +133,7 @@ impl Shard {
         }
     }
 
-    /// A stream begins; its number. Every queue by which somebody waits is wanted on it.
+    /// Starts a stream and returns its number. Requests every queue that has a reader.
     pub(super) fn begin(&self) -> u64 {
         let mut queues = self.queues.lock();
         queues.asked.clear();
@@ -141,7 +143,7 @@ impl Shard {
         self.talk.lock().begin(self.incarnation, wanted)
     }
 
-    /// A message was stored.
+    /// Offers a newly stored message to the readers of its queues.
     pub(super) fn deliver(
         &self,
         position: Position,
@@ -164,7 +166,7 @@ impl Shard {
         }
     }
 
-    /// What is stored from here on is sent, of the queues for which the leader was asked.
+    /// Handles the leader's confirmation that it pushes the requested queues from this position on.
     pub(super) fn feed(&self, from: Position) {
         let mut queues = self.queues.lock();
         match queues.asked.pop_front().flatten() {
@@ -173,7 +175,8 @@ impl Shard {
         }
     }
 
-    /// This node was too slow: messages up to here were left out, of whatever queues.
+    /// Handles the leader's report that it skipped messages up to `until`, in any queue, because this node
+    /// was too slow.
     pub(super) fn miss(&self, until: Position) {
         self.queues.lock().sessions.values().for_each(|follower| follower.miss(until));
     }

@@ -1,4 +1,4 @@
-//! What is read from replicas, any of them.
+//! Reads from the message log, which any replica can serve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,47 +19,47 @@ use super::follower::Stored;
 use super::{Follower, Held, NotHeld, Shard};
 use crate::messages::ClusterEpoch;
 
-/// For one replica's answer, which may wait until its state is new enough, ...
+/// The timeout for one replica, which may delay its response until its state is recent enough.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// ... and for that of any.
+/// The overall timeout across replicas.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Messages of a page, ...
+/// The maximum number of messages per page.
 const PAGE_MESSAGES: u32 = 100;
-/// ... and their bytes.
+/// The maximum page size in bytes.
 const PAGE_BYTES: u32 = 256 * 1024;
-/// Retained messages that are read at a time.
+/// The maximum number of retained messages per read.
 const RETAINED_PAGE: u32 = 32;
-/// Before a page is read again at a replica that does not have more yet, ...
+/// The delay before rereading a page from a replica that has not caught up.
 const BEHIND_PAUSE: Duration = Duration::from_millis(10);
-/// ... and where none has answered.
+/// The delay before retrying after no replica responded.
 const FAILED_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) const READ: Persistence =
     Persistence { repeatable: true, patience: PATIENCE, answer_timeout: ANSWER_TIMEOUT };
 
-/// A subscription of a session that goes on.
+/// A subscription of a resumed session.
 pub(crate) struct Subscribed {
     pub(crate) filter: TopicFilter,
     pub(crate) terms: SubscriptionTerms,
     /// The number of its queue, if it has one.
     pub(super) queue: Option<Position>,
-    /// Retained messages are still to be read for it: those behind this topic, or all.
+    /// Set if retained messages remain to be read: those after the given topic, or all if there is none.
     pub(crate) reads_after: Option<Option<Topic>>,
 }
 
-/// What the log has of a session.
+/// A session as restored from the log.
 pub(super) struct Resumed {
     pub(super) subscriptions: Vec<Subscribed>,
-    /// Positions of messages that are to be sent again under their identifiers.
+    /// The positions of messages to resend with their original packet identifiers.
     pub(super) sent: Vec<u64>,
-    /// Everything up to here is done with.
+    /// Everything up to this position is complete.
     pub(super) floor: Position,
     pub(super) state: Box<SessionState>,
 }
 
 impl Held {
-    /// What the session needs to go on here.
+    /// Reads the state needed to resume the session on this node.
     pub(super) async fn read(&self) -> Result<Resumed, NotHeld> {
         let Client { tenant, device, id } = self.client();
         let request = v1::ResumeRequest {
@@ -81,7 +81,7 @@ impl Held {
         Ok(resumed(reply, self.asked_s, &self.shard().epoch))
     }
 
-    /// Reads the next messages of a session, which has all up to `after`.
+    /// Reads the session's next page of messages, starting after `after`.
     pub(crate) fn read_page(&self, follower: &Arc<Follower>, after: Position) -> BoxFuture<'static, ()> {
         let request = v1::PageRequest {
             tenant: self.tenant().to_owned(),
@@ -95,16 +95,17 @@ impl Held {
     }
 }
 
-/// Retained messages for a subscription.
+/// A page of retained messages for a subscription.
 pub(crate) struct RetainedPage {
     pub(crate) filter: TopicFilter,
     pub(crate) messages: Vec<(Position, Arc<Message>)>,
-    /// The topic after which the next page begins; `None`: this was the last one.
+    /// The topic after which the next page starts, or `None` on the last page.
     pub(crate) next: Option<Topic>,
 }
 
 impl Held {
-    /// Reads the next retained messages that a filter matches, after one topic, however long that takes.
+    /// Reads the next page of retained messages that match `filter`, after the topic `after`. Retries
+    /// indefinitely.
     pub(crate) fn read_retained(
         &self,
         filter: &TopicFilter,
@@ -114,7 +115,7 @@ impl Held {
             tenant: self.tenant().to_owned(),
             filter: filter.as_str().to_owned(),
             after: after.map(|topic| topic.as_str().to_owned()).unwrap_or_default(),
-            // What a client has got already must not be followed by something older.
+            // A client must not receive a message older than one that it already has.
             at_least: self.shard().mesh.last_retained().0,
             messages_max: RETAINED_PAGE,
         };
@@ -149,7 +150,7 @@ impl Shard {
         }
     }
 
-    /// Reads the next messages of a session, and gives them to it. Where that fails it is to be tried again.
+    /// Reads a page and passes it to the follower. After a failure, the caller must retry.
     pub(super) async fn read_page(self: Arc<Shard>, follower: Arc<Follower>, request: v1::PageRequest) {
         let Some(page) = self.pages.read(&self.replicas, request).await else {
             return tokio::time::sleep(FAILED_PAUSE).await;
@@ -178,9 +179,9 @@ impl Shard {
     }
 }
 
-/// Whatever of it makes no sense is left out: the rest is still the client's.
+/// Decodes a resumed session. Invalid parts are skipped, so that the client keeps the rest.
 fn resumed(mut reply: v1::ResumeReply, expiry_s: u32, epoch: &ClusterEpoch) -> Resumed {
-    // What is sent again comes in the order of the messages. The log was told of QoS 1 last, at the end of the connection.
+    // Resend in message order. The log learned of the QoS 1 exchanges last, when the connection ended.
     reply.exchanges.sort_by_key(|exchange| exchange.message.as_ref().map(|message| message.position));
     let subscribed = |subscription: v1::resume_reply::Subscription| {
         let v1::resume_reply::Subscription { filter, queue, mut terms, reads_after } = subscription;
@@ -221,7 +222,7 @@ fn resumed(mut reply: v1::ResumeReply, expiry_s: u32, epoch: &ClusterEpoch) -> R
     }
 }
 
-/// A message that was sent with this QoS, and is to be sent again with it, whatever the client subscribes to by now.
+/// Restores an in-flight message. It is resent with its original QoS, whatever the current subscriptions are.
 fn sent(
     stored: v1::StoredMessage,
     qos: QoS,

@@ -1,4 +1,5 @@
-//! What this node says to the log, and who waits for answers: a plain value that connections fill and the open stream empties.
+//! Commands for the message log and their waiters: a plain value that connections fill and the open stream
+//! drains.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -15,42 +16,42 @@ use super::Logged;
 use super::follower::Follower;
 use crate::access::Entry;
 
-/// See the module.
+/// The client-side state of the protocol with the log.
 #[derive(Default)]
 pub(super) struct Talk {
     line: Line,
-    /// Commands for which the line has no room yet.
+    /// Commands that do not fit in `line` yet.
     waiting: VecDeque<(Vec<u8>, Option<Waiter>)>,
-    /// By the number of the command.
+    /// Indexed by command number.
     waiters: HashMap<u64, Waiter>,
-    /// Client ids that connections of this node hold, by where they were claimed.
+    /// Client ids held by local connections, by the position of the claim.
     claims: HashMap<Position, Arc<Entry>>,
-    /// The number of the last stream: what an earlier one still says comes to an end.
+    /// The number of the latest stream. An older stream ends when it is next polled.
     stream: u64,
     is_open: bool,
-    /// The time of the log in ms when the replica said so, and when that was here.
+    /// The log's time in milliseconds as last reported by the replica, and when that report arrived.
     time: Option<(u64, Instant)>,
-    /// The process, for the first frame of a stream.
+    /// This process's incarnation, sent in the first frame of a stream.
     greeting: Bytes,
     waker: Option<Waker>,
-    /// Dropped when a stream is open, ...
+    /// Dropped when a stream opens.
     until_open: Vec<oneshot::Sender<()>>,
-    /// ... and when there is room.
+    /// Dropped when there is room for more commands.
     until_room: Vec<oneshot::Sender<()>>,
 }
 
-/// Who waits for an answer.
+/// A caller waiting for a response.
 pub(super) struct Waiter {
     pub(super) tell: oneshot::Sender<Logged>,
     pub(super) then: Then,
 }
 
-/// What is to happen with an answer before anything else is read: what comes next may be about that.
+/// An action to run on a response before any further item is read, because the next item may depend on it.
 pub(super) enum Then {
     Nothing,
-    /// The connection has the client id that it claimed.
+    /// Records that the connection holds the client id that it claimed.
     Hold(Arc<Entry>),
-    /// The session waits by the queue of this filter.
+    /// Adds the session as a reader of this filter's queue.
     Join(Arc<Follower>, TopicFilter),
 }
 
@@ -62,7 +63,7 @@ impl Talk {
         self.move_up();
     }
 
-    /// Whoever waited for this answer, if it is the first one.
+    /// Records a response and returns its waiter. Returns `None` for a duplicate response.
     pub(super) fn answered(&mut self, number: u64, logged: &Logged) -> Option<Waiter> {
         if self.line.answered(number) == Heard::Again {
             return None;
@@ -87,7 +88,7 @@ impl Talk {
         }
     }
 
-    /// Whether everything is answered.
+    /// Whether every command has had its response.
     pub(super) fn is_quiet(&self) -> bool {
         self.line.is_quiet()
     }
@@ -104,7 +105,7 @@ impl Talk {
         told
     }
 
-    /// `None`: a stream is open.
+    /// Resolves when a stream opens. Returns `None` if one is already open.
     pub(super) fn until_open(&mut self) -> Option<oneshot::Receiver<()>> {
         if self.is_open {
             return None;
@@ -114,41 +115,42 @@ impl Talk {
         Some(told)
     }
 
-    /// A stream begins to a replica that may lead; its number. Messages of these queues are wanted.
+    /// Starts a stream to a replica that may be the leader, requesting the `wanted` queues. Returns the
+    /// stream's number.
     pub(super) fn begin(&mut self, incarnation: [u8; 16], wanted: Vec<Position>) -> u64 {
         self.end();
-        // Another replica may have another clock.
+        // A different replica may have a different clock.
         self.time = None;
         self.greeting = Bytes::copy_from_slice(&incarnation);
         self.line.open(wanted);
         self.stream
     }
 
-    /// The replica leads.
+    /// Marks the stream as open: the replica is the leader.
     pub(super) fn open(&mut self) {
         self.is_open = true;
         self.until_open.clear();
     }
 
-    /// What time it is at the replica that leads, in ms.
+    /// Records the leader's time, in milliseconds.
     pub(super) fn set_time(&mut self, time: u64) {
         self.time = Some((time, Instant::now()));
     }
 
-    /// What time it will be there once so much has passed, or somewhat earlier.
+    /// A lower bound on the leader's time after `wait`.
     pub(super) fn time_after(&self, wait: Duration) -> Option<u64> {
         let (time, heard) = self.time?;
         u64::try_from((heard.elapsed() + wait).as_millis()).ok().map(|passed| time + passed)
     }
 
-    /// The stream is over.
+    /// Ends the current stream.
     pub(super) fn end(&mut self) {
         self.line.close();
         (self.stream, self.is_open) = (self.stream + 1, false);
         self.wake();
     }
 
-    /// Commands from this number on have not come.
+    /// Resends the commands from this number on, which the leader has not received.
     pub(super) fn resend(&mut self, from: u64) {
         self.line.resend(from);
         self.wake();
@@ -159,14 +161,14 @@ impl Talk {
         self.wake();
     }
 
-    /// Something is to be sent.
+    /// Wakes the stream because there is something to send.
     pub(super) fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
     }
 
-    /// What leaves next on a stream.
+    /// Polls for the next outgoing frame of a stream.
     pub(super) fn poll_frame(&mut self, cx: &Context<'_>, stream: u64) -> Poll<Option<MessagesFrame>> {
         if self.stream != stream {
             return Poll::Ready(None);
@@ -186,13 +188,13 @@ impl Talk {
         self.claims.get(&claim)
     }
 
-    /// Connections whose claims are meant.
+    /// Returns the connections whose claims match `is_meant`.
     pub(super) fn claimed(&self, is_meant: impl Fn(Position) -> bool) -> Vec<(Position, Arc<Entry>)> {
         let meant = self.claims.iter().filter(|(claim, _)| is_meant(**claim));
         meant.map(|(claim, entry)| (*claim, entry.clone())).collect()
     }
 
-    /// It gives the client id back.
+    /// Forgets a claim that its connection has released.
     pub(super) fn release(&mut self, claim: Position) {
         self.claims.remove(&claim);
     }
