@@ -81,7 +81,7 @@ impl Mesh {
     }
 
     /// Called before the log announces the interest of persistent sessions. Until the announcement is
-    /// [complete](Mesh::complete_kept), they are assumed to want every message.
+    /// complete (see [`Mesh::complete_kept`]), they are assumed to want every message.
     pub(crate) fn begin_kept(&self) {
         self.others.write().begin(KEPT);
     }

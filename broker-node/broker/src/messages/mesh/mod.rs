@@ -7,7 +7,7 @@
 //! - [`outbox`] and [`link`] queue outgoing items and track acknowledgements.
 //! - [`wire`] defines the encoding.
 //! - [`Mesh`] tells the router which nodes want a message and which must learn of a subscription.
-//! - [`driver`] connects, accepts and reads.
+//! - [`gateway`] connects and accepts, and [`driver`] reads the streams.
 
 mod driver;
 mod gateway;

@@ -30,7 +30,8 @@ const LOOKUPS_MAX: usize = 16;
 
 type Key = (TenantName, ClientId);
 
-/// Publishes or drops the wills of sessions that this node stores, and checks those that the message log stores.
+/// Publishes or drops the wills of sessions that this node stores, and checks those that the message log
+/// stores.
 pub(super) struct Wills {
     access: Arc<Access>,
     metrics: Arc<Metrics>,
@@ -214,7 +215,8 @@ impl Wills {
     }
 }
 
-/// Whether looked-up details may lack the device's labels, because it was deleted or its password was replaced.
+/// Whether looked-up details may lack the device's labels, because it was deleted or its password was
+/// replaced.
 fn is_forgotten(view: &View, principal: &Principal, details: &Details) -> bool {
     let mut denials = principal.fingerprints().filter_map(|fingerprint| view.denied(&fingerprint));
     denials.any(|denial| denial.state == State::Deleted || *details == Details::default())

@@ -264,8 +264,7 @@ impl Held {
         self.is_present || self.asked_s > 0
     }
 
-    /// Returns the follower if the log stores the client's queued messages and the session has
-    /// [begun](Held::begin).
+    /// Returns the follower if the log stores the client's queued messages and [`Held::begin`] has run.
     pub(crate) fn follower(&self) -> Option<&Arc<Follower>> {
         self.follower.as_ref()
     }
