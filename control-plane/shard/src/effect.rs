@@ -67,7 +67,7 @@ pub enum Effect {
     /// The node of a connection that was taken over has sent its final report. Holds the position of that
     /// connection's claim.
     Parted(Position),
-    /// The will at this position awaits [`Command::DecideWills`](crate::Command::DecideWills). Until then,
+    /// The will at this position awaits [`crate::Command::DecideWills`]. Until then,
     /// this effect precedes the response to each claim of the same client ID.
     WillPending(Position),
     /// These wills are no longer pending.

@@ -44,7 +44,7 @@ pub struct Entry<'b> {
     /// The limits that apply to each tenant.
     #[n(1)]
     pub limits: Limits,
-    /// The batches in arrival order. Together they hold at most [`PLACES`](crate::PLACES) commands.
+    /// The batches in arrival order. Together they hold at most [`crate::PLACES`] commands.
     #[b(2)]
     pub batches: Vec<Batch<'b>>,
 }

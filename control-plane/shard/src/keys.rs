@@ -3,20 +3,20 @@
 //!
 //! | after the tenant | key | row |
 //! |---|---|---|
-//! | `S` | device, client ID | [`SessionRow`](crate::records::SessionRow) |
-//! | `P` | session | [`ProgressRow`](crate::records::ProgressRow), for persistent sessions |
-//! | `W` | claim | [`WillRow`](crate::records::WillRow) after a takeover, until the old node reports |
+//! | `S` | device, client ID | [`crate::records::SessionRow`] |
+//! | `P` | session | [`crate::records::ProgressRow`], for persistent sessions |
+//! | `W` | claim | [`crate::records::WillRow`] after a takeover, until the old node reports |
 //! | `I` | session, packet identifier | empty; a QoS 2 publish that awaits PUBREL |
 //! | `U` | session, filter | [`SubscriptionRow`](crate::records::SubscriptionRow) |
 //! | `F` | filter | [`FilterRow`](crate::records::FilterRow) |
 //! | `V` | filter number, session | empty; the session subscribes to the filter |
 //! | `C` | group | [`GroupRow`](crate::records::GroupRow) |
-//! | `B` | group, queue number | [`FilterRow`](crate::records::FilterRow) of a member |
+//! | `B` | group, queue number | [`crate::records::FilterRow`] of a member |
 //! | `Y` | group, queue number | empty; the member is connected |
 //! | `Q` | filter number, position | the number of messages enqueued before this one |
 //! | `M` | position | [`MessageRow`](crate::records::MessageRow) |
 //! | `G` | filter number | empty; the filter has no subscribers left, and its queue must be emptied |
-//! | `R` | topic, with zero bytes for slashes | [`RetainedRow`](crate::records::RetainedRow) |
+//! | `R` | topic, with zero bytes for slashes | [`crate::records::RetainedRow`] |
 //! | `X` | | [`ShapesRow`](crate::records::ShapesRow) |
 //! | `A` | | [`Sums`](crate::query::Sums) |
 //!

@@ -51,7 +51,7 @@ impl Line {
         Some(self.push(bytes))
     }
 
-    /// Enqueues an encoded command, even if there is no [room](Line::has_room), and returns its sequence
+    /// Enqueues an encoded command, even if [`Line::has_room`] is false, and returns its sequence
     /// number.
     pub fn push(&mut self, command: Vec<u8>) -> u64 {
         // A replica could not read a frame this large. The command would be resent forever, and would block

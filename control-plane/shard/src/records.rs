@@ -116,7 +116,7 @@ pub(crate) struct ProgressRow {
     /// Messages in flight to the client, in order.
     #[n(3)]
     pub(crate) exchanges: Vec<Exchange>,
-    /// The session's shared subscriptions, by [`Subscribe::group`](crate::Subscribe::group), with its queue
+    /// The session's shared subscriptions, by [`crate::Subscribe::group`], with its queue
     /// in each.
     #[n(4)]
     pub(crate) groups: Vec<(u64, Position)>,
@@ -251,7 +251,7 @@ pub(crate) struct PurgedRow {
     pub(crate) until: u64,
 }
 
-/// The number of filters of each [shape](crate::topics) that a tenant's persistent sessions use.
+/// The number of filters of each shape that a tenant's persistent sessions use. See [`crate::topics`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ShapesRow {
     #[n(0)]

@@ -10,7 +10,7 @@ pub(crate) const FRAME_BYTES: usize = 64 * 1024;
 /// From a broker node to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Up<'b> {
-    /// Commands numbered from `first`, encoded as in a [`Batch`](crate::Batch).
+    /// Commands numbered from `first`, encoded as in a [`crate::Batch`].
     #[n(0)]
     Commands {
         /// The sequence number of the first command.

@@ -1,7 +1,7 @@
 //! Applies log entries. This is the only place where the state changes.
 //!
 //! [`apply`] is a pure function of the rows, the index and the entry, so all replicas compute the same rows.
-//! Replicas of two releases apply the same log, so only a [`Rule`](crate::Rule) may change the behavior of an
+//! Replicas of two releases apply the same log, so only a [`crate::Rule`] may change the behavior of an
 //! existing command.
 
 mod claims;

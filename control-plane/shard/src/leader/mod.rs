@@ -52,9 +52,9 @@ pub enum Output {
 /// # Contract
 ///
 /// `handle_*` and similar methods take an event and a monotonic time. The driver then drains the outputs: it
-/// calls [`next_entry`](Desk::next_entry) until `None` and submits the entries in order, calls
-/// [`poll`](Desk::poll) until `None`, and calls [`take_frame`](Desk::take_frame) for each node that has room.
-/// [`next_timeout`](Desk::next_timeout) returns when to call [`handle_timeout`](Desk::handle_timeout).
+/// calls [`Desk::next_entry`] until `None` and submits the entries in order, calls
+/// [`Desk::poll`] until `None`, and calls [`Desk::take_frame`] for each node that has room.
+/// [`Desk::next_timeout`] returns when to call [`Desk::handle_timeout`].
 #[derive(Debug)]
 pub struct Desk {
     now: Moment,
@@ -307,13 +307,13 @@ impl Desk {
     }
 
     /// Sends a node the claims of the connections that it holds. Call before the final
-    /// [part](Desk::announce).
+    /// [`Desk::announce`].
     pub fn announce_claims(&mut self, node: u64, claims: Vec<Position>) {
         self.send(node, &Down::Held(claims));
     }
 
     /// Sends a node the shared subscriptions with persistent members. Call before the final
-    /// [part](Desk::announce).
+    /// [`Desk::announce`].
     pub fn announce_groups<'a>(
         &mut self,
         node: u64,
@@ -487,7 +487,7 @@ impl Desk {
         }
     }
 
-    /// Checks the processes that hold connections, as returned by [`processes`](crate::query::processes).
+    /// Checks the processes that hold connections, as returned by [`crate::query::processes`].
     /// Those that are lost give up their connections.
     pub fn handle_holders(&mut self, now: Moment, holders: impl IntoIterator<Item = Process>) {
         self.advance(now);
@@ -552,7 +552,7 @@ impl Desk {
         self.streams.get_mut(&node)?.take_frame(applied)
     }
 
-    /// Returns the nodes for which [`take_frame`](Desk::take_frame) has a frame.
+    /// Returns the nodes for which [`Desk::take_frame`] has a frame.
     pub fn ready(&self) -> impl Iterator<Item = u64> + '_ {
         self.streams.iter().filter(|(_, stream)| stream.has_frame()).map(|(node, _)| *node)
     }

@@ -60,7 +60,7 @@ pub fn unspoken(reader: &dyn Reader, limit: usize) -> Result<Vec<Unspoken>, Read
     reader.scan(&from, &to, limit)?.iter().map(unspoken).collect()
 }
 
-/// Whether [`Command::Tick`](crate::Command::Tick) has work to do at `time`, in ms.
+/// Whether [`crate::Command::Tick`] has work to do at `time`, in ms.
 ///
 /// # Errors
 /// Fails if a row cannot be read.

@@ -1,4 +1,4 @@
-//! What holds after every entry: rows that belong together are there together, and the sums are true.
+//! Invariants checked after every entry: related rows are consistent, and the counters are correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use minicbor::Decode;
 use revoq_rows::{MemoryStore, decode_row};
 use revoq_shard::{Fingerprint, Position, Process, query};
 
-/// The fields of a session that other rows repeat.
+/// The fields of a session that other rows duplicate.
 #[derive(Decode)]
 struct SessionRow {
     #[n(0)]
@@ -81,7 +81,7 @@ struct ShapesRow {
     shapes: Vec<(String, u64)>,
 }
 
-/// Rows by tenant (that of the others is empty) and table, their keys without both.
+/// Rows by tenant (empty for rows without one) and table, with both removed from the keys.
 type Tables<'a> = BTreeMap<(&'a str, u8), BTreeMap<&'a [u8], &'a [u8]>>;
 
 struct Tenant<'a> {
@@ -111,7 +111,7 @@ pub(crate) fn check(store: &MemoryStore) {
         let rows = tables.get(&("", table)).into_iter().flatten();
         rows.map(move |(key, _)| (table, key.to_vec()))
     });
-    // What else is due is a credential that may be forgotten, or a message.
+    // The other timers are for purged credentials and messages.
     let is_of_session = |(table, key): &(u8, Vec<u8>)| {
         *table != b'D' || key[8..].split(|byte| *byte == 0).nth(1).is_some_and(|rest| rest.starts_with(b"S"))
     };
@@ -149,7 +149,7 @@ impl Tenant<'_> {
         );
     }
 
-    /// Each message is in one queue at least, and whatever is in a queue is there.
+    /// Checks that each message is in at least one queue, and that each queue entry has its message.
     fn check_queues(&self) {
         let queues: BTreeSet<_> = self.table(b'Q').map(|(key, _)| (number(key), number(&key[8..]))).collect();
         let mut named = BTreeSet::new();
@@ -193,7 +193,7 @@ impl Tenant<'_> {
         assert_eq!(known.collect::<BTreeSet<_>>(), each.collect::<BTreeSet<_>>(), "who subscribes");
     }
 
-    /// Who is a member of a shared subscription, and which members are connected.
+    /// Checks the members of shared subscriptions, and which of them are connected.
     fn check_groups(&self) {
         let of = |key: &[u8]| (u64::from_be_bytes(*key.first_chunk().expect("a group")), number(&key[8..]));
         let members = self.rows::<FilterRow>(b'B').filter(|(_, row)| row.subscribers > 0);
@@ -220,7 +220,7 @@ impl Tenant<'_> {
         assert!(members.iter().all(|(group, _)| groups.contains(group)), "each member has its group");
     }
 
-    /// Whatever belongs to a session belongs to one that is there.
+    /// Checks that every per-session row belongs to an existing session.
     fn check_sessions(&self, indexed: &mut BTreeSet<(u8, Vec<u8>)>) {
         let mut numbers = BTreeSet::new();
         for (key, row) in self.rows::<SessionRow>(b'S') {

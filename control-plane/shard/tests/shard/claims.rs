@@ -1,11 +1,11 @@
-//! Who holds a client id.
+//! Client ID ownership.
 
 use revoq_mqtt::QoS;
 use revoq_shard::{Claim, Client, Command, Detach, Effect, Exchange, Outcome, Position, Session, query};
 
 use crate::rig::*;
 
-/// A message of QoS 1 to `w`, as a will.
+/// A QoS 1 will message with the topic `w`.
 fn last_words() -> Vec<u8> {
     message("w", QoS::AtLeastOnce, false, "gone")
 }
@@ -109,7 +109,7 @@ fn an_earlier_holder_changes_nothing() {
     assert!(rig.store.rows().filter(but_commands).eq(rows.rows().filter(but_commands)));
 }
 
-/// Until the next connection has said something, the node of the one before may say how far its client had come.
+/// The previous node may report its client's progress until the new connection first does.
 #[test]
 fn a_connection_that_is_taken_over_has_a_last_word() {
     let mut rig = Rig::new();
@@ -132,8 +132,8 @@ fn a_connection_that_is_taken_over_has_a_last_word() {
     assert_eq!(resumed.exchanges, exchange(7, waiting[1], true));
 }
 
-/// The next connection may have read the session before that, and sent messages of QoS 2 again. Only that one knows when the client has
-/// them, and when their identifiers are free.
+/// The new connection may have read the session before the final report, and resent QoS 2 messages. Only that
+/// connection knows when the client has received them, and when their identifiers are free.
 #[test]
 fn a_last_word_ends_no_exchange_of_qos_2() {
     let mut rig = Rig::new();
@@ -169,8 +169,8 @@ fn a_last_word_ends_no_exchange_of_qos_2() {
     assert_eq!(rig.read(&after), "three");
 }
 
-/// What becomes of a will when its client connects again, by its delay and whether the start is clean. Nobody says how the connection
-/// before has ended.
+/// The fate of a will when its client reconnects, by will delay and Clean Start. The previous node never
+/// reports how its connection ended.
 #[test]
 fn wills_at_a_takeover() {
     let words = last_words();
@@ -190,7 +190,7 @@ fn wills_at_a_takeover() {
     }
 }
 
-/// The node of a connection that was taken over says how it ended, within a second or later.
+/// After a takeover, the previous node reports how its connection ended, either within a second or later.
 #[test]
 fn a_goodbye_may_come_behind_the_next_claim() {
     let words = last_words();
@@ -223,7 +223,7 @@ fn a_client_that_comes_too_late_has_no_session_any_more() {
     let session = rig.claim(A, Claim { will: will(&words, 10), ..claim("c") });
     rig.ask(A, Command::Detach(detach(client("c"), &session)));
     rig.time += 10_000;
-    // Nobody has looked after what is due yet.
+    // No tick has processed the due timers yet.
     assert!(is_present(rig.ask(A, Command::Claim(claim("c")))));
     assert_eq!(rig.wills(), ["gone"]);
     let stored = query::session(&rig.store, &client("c")).expect("the rows are read").expect("it is there");
@@ -244,7 +244,7 @@ fn there_is_room_for_so_many_sessions() {
     assert_eq!(rig.sums().sessions, 2);
 }
 
-/// Two connections of one client at one node, and the answers to both are lost.
+/// One client connects twice to the same node, and both responses are lost.
 #[test]
 fn a_claim_that_is_sent_again_is_not_mistaken_for_a_later_one() {
     let mut rig = Rig::new();

@@ -1,4 +1,4 @@
-//! What administrators see of sessions and retained messages, and what they take out.
+//! Administrative queries and deletion of sessions and retained messages.
 
 use revoq_mqtt::QoS;
 use revoq_shard::query::{Backlog, Subscribed};
@@ -64,7 +64,7 @@ fn sessions_are_found_by_their_client_id_alone() {
     for number in 0..40 {
         let device = if number == 0 { String::new() } else { format!("d{number:02}") };
         let ids: Vec<String> = match number {
-            // More than are looked at together, with the one that is looked for before or behind them.
+            // More than one page of sessions, sorted either before or after the one searched for.
             7 | 8 => {
                 (0..1100).map(|other| format!("{}{other}", if number == 7 { 'a' } else { 'z' })).collect()
             }
@@ -162,7 +162,7 @@ fn nothing_is_left_of_a_tenant_that_is_no_more() {
     assert_eq!((rig.tables("t"), rig.wills()), (String::new(), Vec::new()), "and nobody is told");
     assert_eq!(query::processes(&rig.store), Ok(Vec::new()));
 
-    // Another one of that name.
+    // A new tenant with the same name.
     let other = rig.claim(A, claim("c"));
     rig.publish_as(&message("a", QoS::AtLeastOnce, true, "new"));
     assert_eq!(rig.lead(forget()), Outcome::Done);

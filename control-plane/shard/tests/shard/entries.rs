@@ -1,4 +1,4 @@
-//! Commands that come twice, too early or make no sense.
+//! Duplicate, out-of-order and invalid commands.
 
 use bytes::Bytes;
 use revoq_mqtt::QoS;
@@ -6,7 +6,7 @@ use revoq_shard::{Claim, Client, Command, Effect, Outcome, Position, Publish, Se
 
 use crate::rig::*;
 
-/// As a later release would encode a command that this one does not know.
+/// An unknown command, as a later release would encode it.
 const LATER: &[u8] = &[0x82, 0x18, 99, 0x82, 0x01, 0x63, b'n', b'e', b'w'];
 
 fn publish(message: &[u8]) -> Command<'_> {
@@ -27,7 +27,7 @@ fn a_command_is_applied_once() {
     ];
     let first = rig.send(A, &commands[..3]);
     let last = Position::new(rig.index, 2);
-    // The first three did not seem to arrive.
+    // The first three seemed to be lost, so they are resent.
     let entry = rig.entry(&[(Some(A), 2, &encoded(&commands))]);
     let effects = rig.apply(&entry);
     let answers: Vec<_> = effects
@@ -76,7 +76,7 @@ fn commands_without_a_place_in_the_entry_are_sent_again() {
     assert!((4000..4096).contains(&taken), "{taken} were taken");
     assert_eq!(rig.news, [Effect::Gap { to: A, expected: taken as u64 + 1 }]);
     assert_eq!(rig.send_as(A, taken as u64 + 1, &commands[taken..]).len(), 5000 - taken);
-    // The leader is to try again too.
+    // The leader must also retry.
     let (own, full) = (encoded(&[Command::Tick, Command::Lost(A)]), encoded(&commands));
     let entry = rig.entry(&[(Some(A), 5001, &full), (None, 8, &own)]);
     let effects = rig.apply(&entry);
@@ -163,7 +163,7 @@ fn rubbish_is_no_entry() {
     rig.claim(A, claim("c"));
     let entry = rig.entry(&[(Some(A), 2, &encoded(&[Command::Claim(claim("c"))]))]);
     assert_eq!(rig.apply(&Bytes::new()), []);
-    // Whatever a byte is turned into, applying it does no harm; the rig looks at the rows.
+    // No corrupted byte may break the invariants, which the rig checks.
     for at in 0..entry.len() {
         for value in [0, 0xFF, entry[at] ^ 1, entry[at] ^ 0x20] {
             let mut damaged = entry.to_vec();

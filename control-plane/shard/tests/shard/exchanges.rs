@@ -32,7 +32,7 @@ fn a_message_comes_once_for_each_identifier() {
     assert_eq!(rig.read(&session), "1 2");
 }
 
-/// PUBREC refuses it, so that the exchange is over and the identifier may stand for another message.
+/// PUBREC rejects the message, which ends the exchange and frees the identifier for reuse.
 #[test]
 fn an_identifier_of_a_message_that_was_refused_is_free() {
     let mut rig = Rig::new();

@@ -1,4 +1,4 @@
-//! Sessions whose clients are away, and what time brings.
+//! Offline sessions, delayed wills and expiry.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn is_there(rig: &Rig) -> bool {
     query::session(&rig.store, &client("c")).expect("the rows are read").is_some()
 }
 
-/// With a will, and away since.
+/// Connects a client with a will, then disconnects it.
 fn away(rig: &mut Rig, delay_s: u32, how: impl FnOnce(&mut Detach<'_>)) -> Session<'static> {
     let words = message("w", QoS::AtLeastOnce, false, "gone");
     let session = rig.claim(A, Claim { will: will(&words, delay_s), ..claim("c") });
@@ -124,7 +124,7 @@ fn a_message_that_was_sent_does_not_expire() {
     assert_eq!((rig.sums().queued, rig.sums().expired), (0, 1));
 }
 
-/// Both are due when time is looked after.
+/// Both are due in the same tick.
 #[test]
 fn a_will_that_takes_the_place_of_an_expired_message_stays() {
     let mut rig = Rig::new();

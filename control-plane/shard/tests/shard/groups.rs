@@ -1,4 +1,4 @@
-//! Shared subscriptions whose members have kept sessions.
+//! Shared subscriptions whose members have persistent sessions.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ fn publish(rig: &mut Rig, payload: &str) -> Outcome {
     )
 }
 
-/// The client is away.
+/// Disconnects the client.
 fn go(rig: &mut Rig, id: &str, session: &Session<'_>) {
     assert_eq!(rig.ask(A, Command::Detach(detach(client(id), session))), Outcome::Done);
 }
@@ -90,7 +90,7 @@ fn what_a_member_leaves_goes_to_others_unless_its_client_may_have_it() {
     let (first, rest) = of_one.split_once(' ').expect("three messages");
     assert_eq!(rig.read(&one), first, "it was sent with QoS 2");
     assert_eq!(rig.read(&two), format!("{of_two} {rest}"));
-    // The session ends: nobody else may have that one.
+    // The session ends, and no other member may receive that message.
     rig.ask(A, Command::Claim(Claim { clean_start: true, ..claim("1") }));
     rig.tick(1);
     assert_eq!(members(&rig), Some((1, 1)));
@@ -121,14 +121,15 @@ fn what_comes_while_everybody_is_away_is_for_whoever_comes_first() {
     assert_eq!(read, ["1", "2", "3"]);
 }
 
-/// Members come, go, join and leave; whoever is connected reads. In the end each message was read once.
+/// Members connect, disconnect, join and leave, and connected members read. In the end, each message has been
+/// read exactly once.
 #[test]
 fn nothing_is_lost_or_comes_twice() {
     for seed in 0..40 {
         let (mut rig, mut random) = (Rig::new(), Random(seed));
         let ids = ["1", "2", "3", "4", "5"];
         let mut sessions = ids.map(|_| None::<Session<'_>>);
-        // One stays a member, so that there always is one.
+        // One session never leaves, so that there is always a member.
         let faithful = rig.claim(A, claim("faithful"));
         join(&mut rig, faithful);
         go(&mut rig, "faithful", &faithful);

@@ -1,4 +1,4 @@
-//! What the leader tells a node to which a client comes while its old connection stands at another one.
+//! The leader's response to a claim while the client's old connection is still open on another node.
 
 use std::time::Duration;
 
@@ -23,21 +23,21 @@ impl Leader {
         Leader { rig, desk, now: Duration::ZERO }
     }
 
-    /// Applies a command of a process.
+    /// Applies a command from a process.
     fn take(&mut self, from: revoq_shard::Process, number: u64, command: Command<'_>) {
         let entry = self.rig.entry(&[(Some(from), number, &encoded(&[command]))]);
         let effects = self.rig.apply(&entry);
         self.desk.handle_applied(self.now, self.rig.index, &effects);
     }
 
-    /// Applies a command of the leader.
+    /// Applies a leader command.
     fn lead(&mut self, command: Command<'_>) {
         let entry = self.rig.entry(&[(None, 1, &encoded(&[command]))]);
         let effects = self.rig.apply(&entry);
         self.desk.handle_applied(self.now, self.rig.index, &effects);
     }
 
-    /// A client whose node is lost comes to node B while its will is pending.
+    /// A client whose node is lost reconnects to node B while its will is pending.
     fn return_behind_will(&mut self) -> Position {
         let words = message("w", QoS::AtLeastOnce, false, "gone");
         self.lead(Command::Enable(Rule::AuthorizeWills));
@@ -47,7 +47,8 @@ impl Leader {
         query::pending_wills(&self.rig.store, Position::START).expect("the rows are read")[0].position
     }
 
-    /// From where on node B is to read a session that it has got; `None`: it was not told.
+    /// Returns the position as of which node B must read the claimed session, or `None` if it has received no
+    /// response.
     fn told(&mut self) -> Option<Position> {
         let mut told = None;
         while let Some(frame) = self.desk.take_frame(B.node) {
@@ -61,7 +62,7 @@ impl Leader {
         told
     }
 
-    /// A client with a session at node A comes to node B.
+    /// A client with a session on node A connects to node B.
     fn move_client(&mut self) -> Command<'static> {
         self.take(A, 1, Command::Claim(claim("c")));
         let claim_there = Position::new(self.rig.index, 0);

@@ -1,10 +1,11 @@
-//! Keys that are deleted once: the store forgets them at less cost, and brings back old rows if that was not true.
+//! Checks the keys that are deleted with `delete_once`. That is cheaper for the store, but old rows reappear
+//! if the key was written more than once.
 
 use std::collections::BTreeMap;
 
 use revoq_rows::Write;
 
-/// What ever happened to each key.
+/// The write history of each key.
 #[derive(Default)]
 pub(crate) struct Lives(BTreeMap<Vec<u8>, Life>);
 

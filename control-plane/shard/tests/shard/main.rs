@@ -1,4 +1,4 @@
-//! The domain of messages, from outside: commands in; rows, answers and what the leader hears of out.
+//! Black-box tests of the message log: commands go in, and rows, responses and effects come out.
 
 mod checks;
 mod claims;

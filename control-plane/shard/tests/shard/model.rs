@@ -1,5 +1,5 @@
-//! Random commands of several processes, and what the leader does in between, against the [`Oracle`]. A seed gives the same run each
-//! time.
+//! Checks random commands from several processes, interleaved with leader commands, against the [`Oracle`].
+//! Each seed gives a deterministic run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ const FILTERS: [&str; 12] =
 const KEYS: [Fingerprint; 3] = [Fingerprint([1; 32]), Fingerprint([2; 32]), Fingerprint([3; 32])];
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-/// A connection that was let in. Most of them have lost their session since.
+/// An accepted connection. Most have since lost their session.
 #[derive(Clone, Copy)]
 struct Connection {
     client: Client<'static>,
@@ -33,7 +33,7 @@ struct Connection {
 
 struct Sent {
     bytes: Vec<u8>,
-    /// Whom it claims.
+    /// The client, if the command is a claim.
     client: Option<Client<'static>>,
 }
 
@@ -41,14 +41,14 @@ struct World {
     rig: Rig,
     oracle: Oracle,
     random: Random,
-    /// Everything that each process ever sent. The last one of each node is served.
+    /// All commands that each process has sent. The latest process of each node is the current one.
     sent: BTreeMap<Process, Vec<Sent>>,
     connections: Vec<Connection>,
-    /// What a broker knows from events.
+    /// The interest that a broker learns from effects.
     interest: BTreeSet<(String, String)>,
     log: Vec<Bytes>,
     payloads: u32,
-    /// Nothing makes way for other messages.
+    /// Whether the limits are high enough that no message is dropped.
     has_room: bool,
 }
 
@@ -106,7 +106,7 @@ impl World {
         Sent { bytes: encoded(&[Command::Claim(claim)]), client: Some(client) }
     }
 
-    /// What a process might say about one of its connections, or about one that it had.
+    /// Generates a command about a current or former connection.
     fn command(&mut self) -> Sent {
         let recent = self.connections.len().min(10);
         if recent == 0 || self.random.one_in(6) {
@@ -168,7 +168,7 @@ impl World {
             .collect()
     }
 
-    /// Some of what waits is finished; now and then a broker is done with everything up to somewhere.
+    /// Finishes some of the queued messages. Occasionally moves the floor past all of them.
     fn progress(&mut self, session: Session<'static>) -> Command<'static> {
         let waiting: Vec<Position> = self.rig.waiting(&session).iter().map(|one| one.position).collect();
         let parts = self.random.pick(&[1, 2, 4]);
@@ -181,7 +181,8 @@ impl World {
         Command::Progress { session, floor, finished, completed: vec![u16::from(self.random.one_in(2)) + 1] }
     }
 
-    /// The commands of a process and the number of the first one: new ones, often behind some that it has sent before.
+    /// Returns the first sequence number and the commands of a batch: new commands, often preceded by resent
+    /// ones.
     fn batch(&mut self, from: Process) -> (u64, Vec<u8>) {
         let new: Vec<Sent> = (0..self.random.below(6)).map(|_| self.command()).collect();
         let is_early = self.random.one_in(16);
@@ -195,7 +196,7 @@ impl World {
         (first as u64 + 1, sent[first..].iter().flat_map(|sent| sent.bytes.clone()).collect())
     }
 
-    /// What the leader has to do.
+    /// Generates leader commands.
     fn duties(&mut self) -> Vec<Command<'static>> {
         let process = *self.sent.keys().nth(self.random.below(self.sent.len())).expect("there are some");
         match self.random.below(8) {
@@ -264,7 +265,7 @@ impl World {
         self.hear(&effects);
     }
 
-    /// As the brokers do.
+    /// Handles effects as the brokers do.
     fn hear(&mut self, effects: &[Effect]) {
         for effect in effects {
             match effect {
@@ -349,7 +350,7 @@ impl World {
         assert!(processes.iter().eq(&holders), "who holds connections");
     }
 
-    /// Sweeps until nothing lingers: what is left is above the floor of somebody who may want it.
+    /// Sweeps all unneeded messages, and checks that each remaining one is above a subscriber's floor.
     fn sweep(&mut self) {
         for tenant in TENANTS {
             while let lingering = query::lingering(&self.rig.store, tenant).expect("the rows are read")
@@ -369,11 +370,11 @@ impl World {
         }
     }
 
-    /// Everybody goes, and nothing of them is left.
+    /// Disconnects all clients, lets their sessions expire, and checks that no session state remains.
     fn end(&mut self) {
         let holders = query::processes(&self.rig.store).expect("the rows are read");
         self.apply(&[(None, 1, encoded(&holders.into_iter().map(Command::Lost).collect::<Vec<_>>()))]);
-        // Sessions leave wills, which expire too.
+        // Ending sessions publish wills, which need a second tick to expire.
         for _ in 0..2 {
             self.rig.time += 1 << 40;
             self.apply(&[(None, 1, encoded(&[Command::Tick]))]);
@@ -384,7 +385,7 @@ impl World {
             let tables = self.rig.tables(tenant);
             assert!(tables.chars().all(|table| "ARX".contains(table)), "{tables} are left");
         }
-        // Nobody says to have published the wills.
+        // No node confirms the wills, so their rows remain.
         assert!(
             self.rig.tables("").chars().all(|table| "LN".contains(table)),
             "{} are left",
@@ -393,7 +394,7 @@ impl World {
     }
 }
 
-/// Whether a session outlives its connection, as its claim said.
+/// Whether a session was claimed as persistent.
 fn query_is_kept(rig: &Rig, session: Session<'_>) -> bool {
     let key = [session.tenant.as_bytes(), b"\0P", &session.number.0.to_be_bytes()].concat();
     revoq_rows::Reader::get(&rig.store, &key).expect("the rows are read").is_some()

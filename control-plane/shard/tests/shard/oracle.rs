@@ -1,4 +1,5 @@
-//! What a shard does, in plain maps: messages are never taken out, and looking something up is a loop over everything.
+//! A reference model of the message log in plain maps. Finished messages are never removed, and lookups are
+//! linear scans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use revoq_shard::{
 
 use crate::rig::decoded;
 
-/// Tenant, device and client id.
+/// Tenant, device and client ID.
 type Name = (String, String, String);
 
 pub(crate) struct Kept {
@@ -26,14 +27,14 @@ pub(crate) struct Kept {
     ends: Option<u64>,
     will: Option<Words>,
     fingerprints: Vec<Fingerprint>,
-    /// Sessions that end with their connection have nothing of what follows.
+    /// Whether the session is persistent. Other sessions do not use the fields below.
     is_kept: bool,
     pub(crate) subscriptions: BTreeMap<String, Subscribed>,
     floor: Position,
     done: BTreeSet<Position>,
     pub(crate) received: BTreeSet<u16>,
     pub(crate) exchanges: BTreeMap<u16, Exchange>,
-    /// The claim that was taken over, while its node has the last word.
+    /// The claim that was taken over, while its node may still send a final report.
     before: Option<Position>,
 }
 
@@ -45,7 +46,7 @@ struct Words {
 
 #[derive(Clone)]
 pub(crate) struct Subscribed {
-    /// Of the queue.
+    /// The queue number.
     pub(crate) number: Option<Position>,
     since: Position,
 }
@@ -68,17 +69,17 @@ pub(crate) struct Oracle {
     index: u64,
     place: u64,
     time: u64,
-    /// The last command of each process that is served.
+    /// The number of the last command of each current process.
     last: BTreeMap<Process, u64>,
-    /// By node, the process that was served before, and its last command.
+    /// The previous process of each node, and the number of its last command.
     before: BTreeMap<u64, (Process, u64)>,
     pub(crate) sessions: BTreeMap<Name, Kept>,
-    /// Of connections that were taken over, by tenant and claim: when they are published.
+    /// The wills of connections that were taken over, with their due times, by tenant and claim.
     left_wills: BTreeMap<(String, Position), (u64, Vec<u8>)>,
     messages: Vec<Stored>,
     pub(crate) retained: BTreeMap<(String, Topic), Retained>,
     purged: BTreeMap<Fingerprint, u64>,
-    /// What must come of the entry.
+    /// The expected effects of the entry.
     pub(crate) effects: Vec<Effect>,
 }
 
@@ -101,7 +102,8 @@ impl Oracle {
         Position::new(self.index, self.place - 1)
     }
 
-    /// A command of a process. False: it is behind a gap, and so are those that follow it.
+    /// Applies a command from a process. Returns `false` if the process is not current or the command follows
+    /// a gap, so that the rest of the batch is skipped too.
     pub(crate) fn take(&mut self, from: Process, number: u64, command: &Command<'_>) -> bool {
         let Some(&last) = self.last.get(&from) else { return false };
         if number > last + 1 {
@@ -119,7 +121,7 @@ impl Oracle {
         true
     }
 
-    /// A command of the leader.
+    /// Applies a leader command.
     pub(crate) fn lead(&mut self, number: u64, command: &Command<'_>) {
         let position = self.advance();
         match command {
@@ -245,7 +247,7 @@ impl Oracle {
         Outcome::Done
     }
 
-    /// The kept session with this number, if the claim still stands.
+    /// Finds the persistent session with this number, if the claim is still current.
     fn find(&self, session: &Session<'_>) -> Option<Name> {
         self.find_by(session, |kept| Some(kept.claim))
     }
@@ -372,7 +374,7 @@ impl Oracle {
         self.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message: bytes.into() });
     }
 
-    /// The number of the queue of a filter, while somebody subscribes to it.
+    /// Returns the queue number of a filter, if it has a subscriber.
     fn queue(&self, tenant: &str, filter: &str) -> Option<Position> {
         let sessions = self.sessions.iter().filter(|(name, _)| name.0 == tenant);
         sessions.filter_map(|(_, session)| session.subscriptions.get(filter)?.number).next()
@@ -483,7 +485,7 @@ impl Oracle {
         (position, outcome)
     }
 
-    /// What waits for a session.
+    /// Returns the positions of a session's queued messages.
     pub(crate) fn waiting(&self, tenant: &str, session: &Kept) -> Vec<Position> {
         let is_wanted = |stored: &&Stored| {
             let wants = |(filter, subscribed): (&String, &Subscribed)| {
@@ -499,7 +501,7 @@ impl Oracle {
         self.messages.iter().filter(is_wanted).map(|stored| stored.position).collect()
     }
 
-    /// Whether somebody who may want a message has not come as far.
+    /// Whether a message is above the floor of a session with a matching subscription.
     pub(crate) fn is_above_a_floor(&self, tenant: &str, position: Position) -> bool {
         let stored = self.messages.iter().find(|stored| stored.position == position);
         let topic = stored.expect("it was published, and did not expire").message.topic();

@@ -1,4 +1,4 @@
-//! How far sessions have come, and what of the queues goes with that.
+//! Session progress, and the resulting removal of queued messages.
 
 use revoq_mqtt::QoS;
 use revoq_shard::{Command, Position, query};
@@ -61,7 +61,7 @@ fn a_queue_without_subscribers_is_emptied() {
     }
     let first = rig.waiting(&session)[0].position;
     rig.ask(A, Command::Unsubscribe { session, filter: "a" });
-    // Proposed while somebody still subscribed.
+    // This sweep was proposed while the filter still had a subscriber.
     rig.lead(Command::Sweep(revoq_shard::Sweep { tenant: "t", filter, until: first }));
     rig.sweep("t");
     assert_eq!(rig.read(&session), "0 1 2", "the other queue has them");

@@ -1,4 +1,4 @@
-//! Messages into the queues of filters.
+//! Publishing messages to the queues of filters.
 
 use revoq_mqtt::QoS;
 use revoq_shard::{Command, Effect, Outcome, Position, Publish};

@@ -1,4 +1,4 @@
-//! Random numbers that come again with the same seed.
+//! A seeded, deterministic random number generator.
 
 /// Splitmix64.
 pub(crate) struct Random(pub(crate) u64);

@@ -1,4 +1,4 @@
-//! The last message of each topic.
+//! Retained messages.
 
 use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
 use revoq_shard::{Command, Fetch, Outcome, Position, Session, Stands, query};
@@ -9,7 +9,7 @@ fn retain(rig: &mut Rig, topic: &str, payload: &str) -> Outcome {
     rig.publish_as(&message(topic, QoS::AtMostOnce, true, payload))
 }
 
-/// The topics that a filter finds, in pages of so many.
+/// Returns the retained topics that match a filter, read in pages of `limit`.
 pub(crate) fn found(rig: &Rig, tenant: &str, filter: &TopicFilter, limit: usize) -> Vec<(Topic, String)> {
     let (mut found, mut after) = (Vec::new(), None);
     for _ in 0..1000 {
@@ -40,7 +40,7 @@ fn the_last_message_of_a_topic_takes_the_place_of_the_one_before() {
     assert_eq!((found(&rig, "t", &filter, 9), rig.sums().retained), (Vec::new(), 0));
 }
 
-/// Else a subscriber could take the older message for the last one.
+/// Otherwise a subscriber could mistake the older message for the latest.
 #[test]
 fn a_message_without_room_takes_out_the_one_before() {
     let mut rig = Rig::new();
@@ -86,7 +86,7 @@ fn every_kind_of_filter_finds_its_topics_page_by_page() {
     }
 }
 
-/// A reader that counts the rows that are looked at.
+/// A reader that counts the rows read.
 struct Counting<'a>(&'a Rig, std::cell::Cell<usize>);
 
 impl revoq_rows::Reader for Counting<'_> {

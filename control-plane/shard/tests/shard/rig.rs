@@ -1,4 +1,4 @@
-//! One replica of the log and its rows.
+//! A test harness with one replica of the log and its rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::lives::Lives;
 pub(crate) const A: Process = Process { node: 1, incarnation: [1; 16] };
 pub(crate) const B: Process = Process { node: 2, incarnation: [2; 16] };
 
-/// More than any test needs.
+/// Limits that no test reaches.
 pub(crate) const PLENTY: Limits = Limits {
     queue_messages: 10_000,
     queue_bytes: 10_000_000,
@@ -31,18 +31,18 @@ pub(crate) const PLENTY: Limits = Limits {
 pub(crate) struct Rig {
     pub(crate) store: MemoryStore,
     pub(crate) index: u64,
-    /// Of the next entry, ms.
+    /// The time of the next entry, in ms.
     pub(crate) time: u64,
     pub(crate) limits: Limits,
-    /// What the last entry came to, beside answers.
+    /// The effects of the last entry, other than responses.
     pub(crate) news: Vec<Effect>,
-    /// Commands that each process has sent.
+    /// The number of commands that each process has sent.
     numbers: BTreeMap<Process, u64>,
     lives: Lives,
 }
 
 impl Rig {
-    /// With both processes greeted.
+    /// Creates a rig in which both processes have been greeted.
     pub(crate) fn new() -> Rig {
         let mut rig = Rig {
             store: MemoryStore::new(),
@@ -58,7 +58,7 @@ impl Rig {
         rig
     }
 
-    /// Applies an entry and checks everything that always holds.
+    /// Applies an entry and checks all invariants.
     pub(crate) fn apply(&mut self, entry: &Bytes) -> Vec<Effect> {
         self.index += 1;
         let applied = apply(&self.store, self.index, entry).expect("the rows are read");
@@ -68,13 +68,13 @@ impl Rig {
         applied.effects
     }
 
-    /// Batches with the number of their first command, as the leader packs them.
+    /// Packs batches into an entry as the leader does. Each batch has the number of its first command.
     pub(crate) fn entry(&self, batches: &[(Option<Process>, u64, &[u8])]) -> Bytes {
         let batches = batches.iter().map(|&(from, first, commands)| Batch { from, first, commands });
         Entry { time: self.time, limits: self.limits, batches: batches.collect() }.encode().into()
     }
 
-    /// Commands of a process, in one entry, and the answers to them.
+    /// Applies the commands of a process in one entry, and returns their outcomes.
     pub(crate) fn send(&mut self, from: Process, commands: &[Command<'_>]) -> Vec<Outcome> {
         let last = self.numbers.entry(from).or_default();
         let first = *last + 1;
@@ -82,14 +82,14 @@ impl Rig {
         self.send_as(from, first, commands)
     }
 
-    /// The same with a number that the process should not choose.
+    /// Like `send`, but with an explicit sequence number, which may be out of order.
     pub(crate) fn send_as(&mut self, from: Process, first: u64, commands: &[Command<'_>]) -> Vec<Outcome> {
         let entry = self.entry(&[(Some(from), first, &encoded(commands))]);
         let effects = self.apply(&entry);
         self.sort(effects, Some(from), first)
     }
 
-    /// Answers, apart from the news.
+    /// Returns the outcomes, and stores the other effects in `news`.
     fn sort(&mut self, effects: Vec<Effect>, asked: Option<Process>, first: u64) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         self.news.clear();
@@ -111,14 +111,14 @@ impl Rig {
         outcomes[0]
     }
 
-    /// A command of the leader.
+    /// Applies a leader command.
     pub(crate) fn lead(&mut self, command: Command<'_>) -> Outcome {
         let entry = self.entry(&[(None, 1, &encoded(&[command]))]);
         let effects = self.apply(&entry);
         self.sort(effects, None, 1)[0]
     }
 
-    /// Connects a client that must be let in.
+    /// Connects a client, and panics if the claim is rejected.
     pub(crate) fn claim<'b>(&mut self, from: Process, claim: Claim<'b>) -> Session<'b> {
         let tenant = claim.client.tenant;
         match self.ask(from, Command::Claim(claim)) {
@@ -127,7 +127,7 @@ impl Rig {
         }
     }
 
-    /// Its subscription must be accepted. The number of the queue.
+    /// Subscribes and returns the queue number. Panics if the subscription is rejected.
     pub(crate) fn subscribe(&mut self, session: Session<'_>, filter: &str, qos: QoS) -> Option<Position> {
         let terms = terms(qos);
         match self.ask(A, Command::Subscribe(Subscribe { session, filter, terms: &terms, group: None })) {
@@ -136,7 +136,7 @@ impl Rig {
         }
     }
 
-    /// With QoS 1, by a client without a kept session.
+    /// Publishes with QoS 1, as a client without a persistent session.
     pub(crate) fn publish(&mut self, topic: &str, payload: &str) -> Outcome {
         self.publish_as(&message(topic, QoS::AtLeastOnce, false, payload))
     }
@@ -154,13 +154,13 @@ impl Rig {
         )
     }
 
-    /// A session has finished these messages, and everything up to `floor`.
+    /// Reports that a session has finished these messages, and all messages up to `floor`.
     pub(crate) fn finish(&mut self, session: Session<'_>, floor: Position, finished: &[Position]) -> Outcome {
         let finished = finished.to_vec();
         self.ask(A, Command::Progress { session, floor, finished, completed: Vec::new() })
     }
 
-    /// What waits for a session, read in pages of two.
+    /// Returns a session's queued messages, read in pages of two.
     pub(crate) fn waiting(&self, session: &Session<'_>) -> Vec<query::Waiting> {
         let (mut waiting, mut after) = (Vec::new(), Position::START);
         let end = Position::end_of(self.index);
@@ -181,13 +181,13 @@ impl Rig {
         waiting
     }
 
-    /// The payloads of what waits for a session.
+    /// Returns the payloads of a session's queued messages.
     pub(crate) fn read(&self, session: &Session<'_>) -> String {
         let payloads = self.waiting(session).into_iter().map(|waiting| payload(&waiting.message));
         payloads.collect::<Vec<_>>().join(" ")
     }
 
-    /// Sweeps until nothing lingers.
+    /// Sweeps until no unneeded messages remain.
     pub(crate) fn sweep(&mut self, tenant: &str) {
         for _ in 0..100 {
             let lingering = query::lingering(&self.store, tenant).expect("the rows are read");
@@ -210,7 +210,7 @@ impl Rig {
         query::sums(&self.store, "t").expect("the rows are read")
     }
 
-    /// The wills of the last entry.
+    /// Returns the payloads of the wills that the last entry published.
     pub(crate) fn wills(&self) -> Vec<String> {
         let will = |effect: &Effect| match effect {
             Effect::Will { message, .. } => Some(payload(message)),
@@ -219,7 +219,7 @@ impl Rig {
         self.news.iter().filter_map(will).collect()
     }
 
-    /// The tables in which a tenant has rows; those of all tenants if it is "".
+    /// Returns the tables in which a tenant has rows. An empty name selects the tables without a tenant.
     pub(crate) fn tables(&self, tenant: &str) -> String {
         let of = |key: &[u8]| {
             let table = key.strip_prefix(tenant.as_bytes())?.strip_prefix(&[0])?.first()?;
@@ -241,7 +241,7 @@ pub(crate) fn client(id: &str) -> Client<'_> {
     Client { tenant: "t", device: "d", id }
 }
 
-/// Of a session that is kept for 100 s.
+/// Builds a claim with a session expiry interval of 100 s.
 pub(crate) fn claim(id: &str) -> Claim<'_> {
     Claim {
         client: client(id),
@@ -259,7 +259,7 @@ pub(crate) fn will(message: &[u8], delay_s: u32) -> Option<Will<'_>> {
     Some(Will { message, delay_s })
 }
 
-/// The connection breaks.
+/// Builds the report of a connection that ended without DISCONNECT.
 pub(crate) fn detach<'b>(client: Client<'b>, session: &Session<'_>) -> Detach<'b> {
     Detach {
         client,
@@ -275,7 +275,7 @@ pub(crate) fn message(topic: &str, qos: QoS, retain: bool, payload: &str) -> Vec
     expiring(topic, qos, retain, payload, None)
 }
 
-/// Received at the time at which each rig begins.
+/// Encodes a message that was received at the rig's start time.
 pub(crate) fn expiring(topic: &str, qos: QoS, retain: bool, payload: &str, expiry_s: Option<u32>) -> Vec<u8> {
     received(1_000_000, topic, (qos, retain), payload, expiry_s)
 }

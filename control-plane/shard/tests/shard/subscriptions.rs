@@ -1,4 +1,4 @@
-//! What kept sessions subscribe to.
+//! The subscriptions of persistent sessions.
 
 use revoq_mqtt::QoS;
 use revoq_shard::{Command, Effect, Outcome, Subscribe, query};

@@ -1,4 +1,4 @@
-//! What the leader looks after: processes that are lost, and credentials that have ended.
+//! The leader's maintenance tasks: lost processes and invalidated credentials.
 
 use revoq_mqtt::QoS;
 use revoq_shard::{Claim, Command, Fingerprint, Outcome, Process, Purge, query};
@@ -33,7 +33,7 @@ fn the_clients_of_a_process_that_is_lost_are_away() {
     assert_eq!(rig.sums().sessions, 1);
 }
 
-/// More than one step of everything that is done in steps.
+/// Each stepwise operation gets more work than fits in one step.
 #[test]
 fn much_is_done_in_steps() {
     let words = message("w", QoS::AtLeastOnce, false, "gone");
@@ -84,7 +84,7 @@ fn claims_that_were_judged_before_are_refused_for_a_day() {
     rig.lead(purge(5, false));
     rig.tick(23 * HOUR);
     rig.lead(purge(9, false));
-    // One that was proposed before and comes late.
+    // An earlier purge that arrives late.
     rig.lead(purge(7, false));
     rig.tick(23 * HOUR);
     assert_eq!(rig.ask(A, Command::Claim(judged("c", 8))), Outcome::JudgeAgain);
@@ -107,7 +107,7 @@ fn a_process_that_was_replaced_is_not_heard() {
     assert_eq!(query::processes(&rig.store), Ok(vec![new]));
 }
 
-/// The process that it had been has opened a stream before it ended, and that comes late.
+/// The node's previous process opened a stream before it exited, and that stream arrives late.
 #[test]
 fn a_process_goes_on_that_was_replaced_by_mistake() {
     let mut rig = Rig::new();

@@ -1,4 +1,4 @@
-//! Wills in a log that authorizes them.
+//! Wills with `Rule::AuthorizeWills` enabled.
 
 use revoq_mqtt::QoS;
 use revoq_shard::query::{Author, PendingWill};
