@@ -1,4 +1,4 @@
-//! What a subscription makes of a message.
+//! Deliveries: messages addressed to one client, with its subscription options applied.
 
 use std::any::Any;
 use std::fmt;
@@ -8,21 +8,21 @@ use revoq_mqtt::{QoS, ReasonCode, SubscribeOptions, SubscriptionId};
 
 use crate::{Message, StreamId};
 
-/// What a client asked for with a topic filter: the value that the router keeps with each subscription.
+/// The parameters of a subscription, which the router stores with its topic filter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SubscriptionTerms {
-    /// Subscription Options; their QoS is already lowered to what we grant.
+    /// The Subscription Options, with the QoS already lowered to the granted QoS.
     pub options: SubscribeOptions,
-    /// Subscription Identifier, which goes out with each message.
+    /// The Subscription Identifier, which is sent with each message.
     pub id: Option<SubscriptionId>,
-    /// On which the messages go to the client: where it subscribed.
+    /// The stream on which the client subscribed, and on which its messages are sent.
     pub stream: StreamId,
-    /// The client calls these topics otherwise than they are called here, and is to see its own names.
+    /// Whether a topic map applies, so that topics must be translated to the client's names.
     pub is_mapped: bool,
 }
 
 impl SubscriptionTerms {
-    /// What SUBACK says when the router has taken the subscription.
+    /// Returns the SUBACK reason code for a subscription that the router has accepted.
     #[must_use]
     pub fn granted(&self) -> ReasonCode {
         match self.options.qos {
@@ -33,7 +33,8 @@ impl SubscriptionTerms {
     }
 }
 
-/// Something that lives as long as a message is on its way to a client, in whatever form it waits. It does not leave the process.
+/// A value that is kept alive while a message is queued or in flight to a client. It never leaves the
+/// process.
 #[derive(Clone)]
 pub struct Guard(pub Arc<dyn Any + Send + Sync>);
 
@@ -51,11 +52,13 @@ impl PartialEq for Guard {
 
 impl Eq for Guard {}
 
-/// A message for one client, with what its subscriptions say about it. Small, because each subscriber's copy is moved a few times.
+/// A message for one client, with the options of its matching subscriptions applied.
+///
+/// This type is kept small because each subscriber's copy is moved several times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
     pub(crate) message: Arc<Message>,
-    /// What few have.
+    /// Fields that few deliveries use.
     pub(crate) extras: Option<Box<Extras>>,
     pub(crate) stream: StreamId,
     pub(crate) qos: QoS,
@@ -65,27 +68,27 @@ pub struct Delivery {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extras {
-    /// The shared subscription by which it comes, named as the caller does: another member could have it instead.
+    /// The caller's identifier for the shared subscription. Another member could receive the message instead.
     pub(crate) group: Option<u64>,
     pub(crate) guard: Option<Guard>,
-    /// In the log that stores the message for this client.
+    /// The position in the log that stores the message for this client.
     pub(crate) position: Option<u64>,
     pub(crate) subscription_ids: Vec<SubscriptionId>,
 }
 
 impl Extras {
-    /// `None` where there is nothing in them.
+    /// Returns `None` if all fields are empty.
     pub(crate) fn boxed(self) -> Option<Box<Extras>> {
         (self != Extras::default()).then(|| Box::new(self))
     }
 }
 
 impl Delivery {
-    /// What a matching subscription makes of a message. `own` says that the subscriber's client identifier is the
-    /// publisher's; with No Local there is nothing to deliver then ([MQTT-3.8.3-3]).
+    /// Creates the delivery for a matching subscription. `own` is true if the subscriber and the publisher
+    /// have the same client identifier. In that case, returns `None` if No Local is set ([MQTT-3.8.3-3]).
     ///
-    /// QoS is the lower of published and granted ([MQTT-3.8.4-8]); RETAIN is kept only where Retain As Published
-    /// asks for it ([MQTT-3.3.1-12], [MQTT-3.3.1-13]).
+    /// The QoS is the lower of the published and the granted QoS ([MQTT-3.8.4-8]). RETAIN is preserved only
+    /// if Retain As Published is set ([MQTT-3.3.1-12], [MQTT-3.3.1-13]).
     #[must_use]
     #[inline]
     pub fn new(message: &Arc<Message>, terms: &SubscriptionTerms, own: bool) -> Option<Delivery> {
@@ -102,7 +105,7 @@ impl Delivery {
         })
     }
 
-    /// What a new subscription gets of a message that was retained: with RETAIN set ([MQTT-3.3.1-8]).
+    /// Creates the delivery of a retained message to a new subscription, with RETAIN set ([MQTT-3.3.1-8]).
     #[must_use]
     pub fn retained(message: &Arc<Message>, terms: &SubscriptionTerms) -> Delivery {
         Delivery {
@@ -115,7 +118,7 @@ impl Delivery {
         }
     }
 
-    /// What a shared subscription makes of a message for one of its members.
+    /// Creates the delivery for one member of a shared subscription.
     #[must_use]
     #[inline]
     pub fn shared(message: &Arc<Message>, terms: &SubscriptionTerms, group: u64) -> Option<Delivery> {
@@ -124,7 +127,7 @@ impl Delivery {
         Some(delivery)
     }
 
-    /// With something that is dropped once the client has the message, or nobody can have it any more.
+    /// Attaches a guard, which is dropped once the client has the message or it can no longer be delivered.
     #[must_use]
     #[inline]
     pub fn guarded(mut self, guard: Guard) -> Delivery {
@@ -132,8 +135,8 @@ impl Delivery {
         self
     }
 
-    /// With its position in the log that stores it for this client. Positions only grow. Like a [`Guard`], the position is not
-    /// part of the wire form: who reads the log knows it.
+    /// Sets the position in the log that stores the message for this client. Positions only increase. Like a
+    /// [`Guard`], the position is not part of the wire format: the reader of the log already knows it.
     #[must_use]
     #[inline]
     pub fn stored(mut self, position: u64) -> Delivery {
@@ -141,16 +144,16 @@ impl Delivery {
         self
     }
 
-    /// Whether it came by a shared subscription and may still be given to another member, if this client's session ends:
-    /// with QoS 1 always, with QoS 2 as long as it was not sent ([MQTT-4.8.2-5]).
+    /// Whether the delivery is for a shared subscription and may be passed to another member if this client's
+    /// session ends. That is always allowed at QoS 1, and at QoS 2 only until it is sent ([MQTT-4.8.2-5]).
     #[must_use]
     #[inline]
     pub fn is_transferable(&self) -> bool {
         self.group().is_some() && self.qos > QoS::AtMostOnce
     }
 
-    /// Adds another matching subscription of the same client and stream, so that it gets one copy: with the highest QoS
-    /// ([MQTT-3.3.4-2]) and all identifiers ([MQTT-3.3.4-4]).
+    /// Merges another matching subscription of the same client and stream. The client receives one copy, with
+    /// the highest QoS ([MQTT-3.3.4-2]) and all subscription identifiers ([MQTT-3.3.4-4]).
     #[inline]
     pub fn join(&mut self, terms: &SubscriptionTerms, own: bool) {
         if let Some(other) = Delivery::new(&self.message, terms, own) {
@@ -183,7 +186,7 @@ impl Delivery {
         self.retain
     }
 
-    /// The shared subscription by which it comes, if it does.
+    /// The shared subscription that matched, if any.
     #[must_use]
     #[inline]
     pub fn group(&self) -> Option<u64> {
@@ -197,41 +200,41 @@ impl Delivery {
         self.extras.as_ref()?.guard.as_ref()
     }
 
-    /// See [`Delivery::stored`]; `None` where no log has it.
+    /// The position set by [`Delivery::stored`], or `None` if the message is not stored in a log.
     #[must_use]
     #[inline]
     pub fn position(&self) -> Option<u64> {
         self.extras.as_ref()?.position
     }
 
-    /// On which it is sent: where the client subscribed.
+    /// The stream on which it is sent, which is the one on which the client subscribed.
     #[must_use]
     #[inline]
     pub fn stream(&self) -> StreamId {
         self.stream
     }
 
-    /// Whether the client has another name for the topic.
+    /// Whether the topic must be translated by the client's topic maps.
     #[must_use]
     #[inline]
     pub fn is_mapped(&self) -> bool {
         self.is_mapped
     }
 
-    /// The delivery of the same message under the client's own name for it.
+    /// Returns this delivery with `message`, the same message translated to the client's topic names.
     #[must_use]
     pub fn renamed(&self, message: Message) -> Delivery {
         Delivery { message: Arc::new(message), is_mapped: false, ..self.clone() }
     }
 
-    /// Of all matching subscriptions that have one.
+    /// The Subscription Identifiers of all matching subscriptions that have one.
     #[must_use]
     #[inline]
     pub fn subscription_ids(&self) -> &[SubscriptionId] {
         self.extras.as_ref().map_or(&[], |extras| &extras.subscription_ids)
     }
 
-    /// The form in which it may wait: without hold on a read buffer.
+    /// Returns a copy for queueing, in which a small message no longer references a read buffer.
     #[must_use]
     pub fn waiting(&self) -> Delivery {
         Delivery { message: self.message.waiting(), ..self.clone() }

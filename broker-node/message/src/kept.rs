@@ -1,4 +1,4 @@
-//! What of a client's session outlives its connection.
+//! The session state that outlives a connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,40 +6,43 @@ use revoq_mqtt::{PacketId, TopicFilter};
 
 use crate::{Delivery, SubscriptionTerms};
 
-/// Session State of a client that is away (MQTT 5.0 section 4.1), as plain data: it can be sent, stored and read anywhere.
+/// The Session State of an offline client (MQTT 5.0 section 4.1), as plain data that can be sent, stored and
+/// read on any node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeptSession {
-    /// Seconds for which it is kept, from the end of the connection on; `u32::MAX` is for ever.
+    /// The session expiry interval in seconds, counted from the end of the connection. `u32::MAX` means
+    /// never.
     pub expiry_s: u32,
-    /// Data streams that the session ever had: the next one has the next [`StreamId`](crate::StreamId).
+    /// The number of data streams opened in the session so far, which determines the next
+    /// [`StreamId`](crate::StreamId).
     pub streams_opened: u32,
-    /// What the client is subscribed to. The terms are known where somebody filled them in: a session itself knows the
-    /// filters, the router has their terms.
+    /// The client's subscriptions. The terms are `None` unless they have been filled in: a session knows only
+    /// the filters, and the router holds their terms.
     pub subscriptions: BTreeMap<TopicFilter, Option<SubscriptionTerms>>,
-    /// Identifiers of QoS 2 messages from the client that were published and for which PUBREL did not come: if one of them
-    /// comes again, it is not published again.
+    /// The packet identifiers of incoming QoS 2 messages that were published and still await PUBREL. A
+    /// retransmission of one of them is not published again.
     pub received: BTreeSet<PacketId>,
-    /// What was sent to the client and is not acknowledged, in the order in which it is to be sent again
-    /// ([MQTT-4.6.0-1], [MQTT-4.6.0-4]). Each identifier is there once.
+    /// Unacknowledged packets sent to the client, in retransmission order ([MQTT-4.6.0-1], [MQTT-4.6.0-4]).
+    /// Each packet identifier appears once.
     pub in_flight: Vec<InFlight>,
-    /// QoS 1 and 2 messages that were not sent yet, in order.
+    /// QoS 1 and 2 messages that have not been sent yet, in order.
     pub queued: Vec<Delivery>,
 }
 
-/// An exchange that we began and the client has not finished (section 4.3).
+/// An outgoing QoS 1 or 2 exchange that the client has not completed (section 4.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InFlight {
-    /// Of all its packets.
+    /// The packet identifier that all packets of the exchange share.
     pub packet_id: PacketId,
-    /// How far it has come.
+    /// The current stage of the exchange.
     pub stage: Stage,
 }
 
-/// How far an exchange has come.
+/// The stage of an in-flight exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// PUBLISH was sent. With QoS 1 PUBACK is awaited, with QoS 2 PUBREC.
+    /// PUBLISH was sent. The broker awaits PUBACK at QoS 1, or PUBREC at QoS 2.
     Published(Delivery),
-    /// PUBREL was sent, and PUBCOMP is awaited: the client has the message.
+    /// The client has the message and PUBREL was sent. The broker awaits PUBCOMP.
     Released,
 }

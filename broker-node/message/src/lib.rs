@@ -1,10 +1,11 @@
-//! What travels between clients, and what is kept for those that are away.
+//! Messages between clients, and the session state of offline clients.
 //!
-//! A [`Message`] goes from one publisher to any number of subscribers. A [`Delivery`] is a message for one client, as the
-//! [`SubscriptionTerms`] of its subscriptions make it. A [`KeptSession`] is what of a client's session outlives its
-//! connection. All of them are plain data; how they are sent to another node, and stored, stands in `wire.rs`.
+//! A [`Message`] goes from one publisher to any number of subscribers. A [`Delivery`] is a message for one
+//! client, with the [`SubscriptionTerms`] of its subscriptions applied. A [`KeptSession`] is the session
+//! state that outlives a connection. All of them are plain data. `wire.rs` defines how they are encoded for
+//! other nodes and for storage.
 //!
-//! Statement numbers `[MQTT-x.x.x-n]` are those of MQTT 5.0 unless 3.1.1 is named.
+//! Statement numbers `[MQTT-x.x.x-n]` refer to MQTT 5.0 unless 3.1.1 is named.
 
 mod delivery;
 mod kept;

@@ -1,4 +1,4 @@
-//! A message on its way.
+//! Published messages.
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
@@ -8,43 +8,43 @@ use revoq_mqtt::{EncodedPublish, Forwarded, Publish, PublishProperties, QoS, Top
 
 use crate::Tick;
 
-/// A message below this many bytes is copied before it waits in a queue: as a slice it would hold on to the whole
-/// read buffer in which it came.
+/// A message smaller than this many bytes is copied before it is queued. As a slice, it would keep its whole
+/// read buffer alive.
 pub(crate) const DETACHED_BELOW: usize = 16 * 1024;
 
-/// A message on its way from one publisher to any number of subscribers, shared by all of them.
+/// A published message, shared by all of its subscribers.
 ///
-/// It is encoded at most once for each protocol and QoS; subscribers of the same kind copy those bytes.
+/// It is encoded at most once per protocol version and QoS. Subscribers of the same kind copy those bytes.
 #[derive(Debug)]
 pub struct Message {
     pub(crate) publish: Publish,
-    /// When a broker node received it from the publisher; 0 if that was before this machine's clock began, ...
+    /// When a broker node received it from the publisher, or 0 if that was before this machine's tick 0.
     pub(crate) received: Tick,
-    /// ... and so many milliseconds before.
+    /// How long before tick 0 it was received, in milliseconds.
     pub(crate) waited_ms: u64,
-    /// Whether it has memory of its own, and holds on to no read buffer.
+    /// Whether it owns its memory and references no read buffer.
     is_detached: bool,
-    /// By [`kind`]; an entry of `None` is a message that is too long for that kind.
+    /// Encoded packets, indexed by [`kind`]. `None` means that the message is too long for that kind.
     packets: [OnceLock<Option<Box<EncodedPublish>>>; 6],
-    /// The same message in memory of its own, made when it first has to wait.
+    /// A detached copy, created when the message is first queued.
     detached: OnceLock<Arc<Message>>,
 }
 
-/// How the message expiry interval stands (MQTT 3.3.2.3.3).
+/// The state of a message's expiry interval (MQTT 3.3.2.3.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
-    /// None is set, or less than a second has passed: what was received is forwarded.
+    /// No interval is set, or less than a second has passed. The interval is forwarded unchanged.
     Fresh,
-    /// Time has passed ([MQTT-3.3.2-6]).
+    /// Part of the interval has elapsed ([MQTT-3.3.2-6]).
     Waited {
-        /// The seconds that are left, which are forwarded.
+        /// The remaining interval to forward, in seconds.
         expiry_s: u32,
     },
-    /// It must not be sent any more ([MQTT-3.3.2-5]).
+    /// The message must no longer be sent ([MQTT-3.3.2-5]).
     Expired,
 }
 
-/// Equal are messages with the same content that were received at the same time.
+/// Messages are equal if they have the same content and were received at the same time.
 impl PartialEq for Message {
     fn eq(&self, other: &Message) -> bool {
         let of = |message: &Message| (message.received, message.waited_ms);
@@ -55,8 +55,8 @@ impl PartialEq for Message {
 impl Eq for Message {}
 
 impl Message {
-    /// A message that came at `received`. What concerns its publisher only is left behind: packet identifier, DUP,
-    /// topic alias and subscription identifiers.
+    /// Creates a message that arrived at `received`. Clears the fields that concern only the publisher:
+    /// packet identifier, DUP, topic alias and subscription identifiers.
     #[must_use]
     #[inline]
     pub fn new(publish: Publish, received: Tick) -> Message {
@@ -101,13 +101,13 @@ impl Message {
         self.publish.retain
     }
 
-    /// Message expiry as it was published, and the properties that are forwarded as they are.
+    /// The expiry interval as published, and the properties that are forwarded unchanged.
     #[must_use]
     pub fn properties(&self) -> &PublishProperties {
         &self.publish.properties
     }
 
-    /// Bytes of topic, forwarded properties and payload.
+    /// The total size of the topic, forwarded properties and payload, in bytes.
     #[must_use]
     #[inline]
     pub fn size(&self) -> usize {
@@ -115,13 +115,13 @@ impl Message {
         publish.topic.len() + publish.properties.forwarded.bytes().len() + publish.payload.len()
     }
 
-    /// The same message as if it had been received at `now`: its expiry interval begins then.
+    /// Returns a copy whose expiry interval starts at `now`, as if it had been received then.
     #[must_use]
     pub fn received_at(&self, now: Tick) -> Message {
         Message { is_detached: self.is_detached, ..Message::new(self.publish.clone(), now) }
     }
 
-    /// The same message with another topic, and with these forwarded properties.
+    /// Returns a copy with a different topic and forwarded properties.
     #[must_use]
     pub fn renamed(&self, topic: Topic, forwarded: Forwarded) -> Message {
         let properties = PublishProperties { forwarded, ..self.publish.properties.clone() };
@@ -129,15 +129,15 @@ impl Message {
         Message { waited_ms: self.waited_ms, ..Message::new(publish, self.received) }
     }
 
-    /// The same message, received at `now` at the latest. One that comes from a machine whose clock is ahead seems to come
-    /// from the future, and would outlive its expiry interval by as much.
+    /// Limits the receive time to `now`. A message from a machine whose clock is ahead appears to come from
+    /// the future, and would otherwise outlive its expiry interval by the clock skew.
     #[must_use]
     #[inline]
     pub fn received_by(self, now: Tick) -> Message {
         Message { received: self.received.min(now), ..self }
     }
 
-    /// A copy in memory of its own, for what is kept: a slice holds on to the whole buffer in which it came.
+    /// Returns a copy that owns its memory, for long-term storage. A slice keeps its whole buffer alive.
     #[must_use]
     pub fn detached(&self) -> Message {
         let mut publish = self.publish.clone();
@@ -147,7 +147,8 @@ impl Message {
         Message { waited_ms: self.waited_ms, is_detached: true, ..Message::new(publish, self.received) }
     }
 
-    /// The form in which it may wait: without hold on a read buffer. One copy serves all who wait for it.
+    /// Returns the message for queueing. A small one is detached from its read buffer, and all queues share
+    /// that copy.
     pub(crate) fn waiting(self: &Arc<Message>) -> Arc<Message> {
         if self.is_detached || self.size() >= DETACHED_BELOW {
             return Arc::clone(self);
@@ -155,14 +156,14 @@ impl Message {
         Arc::clone(self.detached.get_or_init(|| Arc::new(self.detached())))
     }
 
-    /// Whether its expiry interval has run out at `now`.
+    /// Whether the expiry interval has elapsed at `now`.
     #[must_use]
     #[inline]
     pub fn is_expired(&self, now: Tick) -> bool {
         self.age(now) == Age::Expired
     }
 
-    /// How its expiry interval stands at `now`.
+    /// Returns the state of the expiry interval at `now`.
     #[must_use]
     #[inline]
     pub fn age(&self, now: Tick) -> Age {
@@ -178,7 +179,8 @@ impl Message {
         }
     }
 
-    /// The PUBLISH packet for subscribers of one kind. `None` if no packet can hold the message.
+    /// Returns the PUBLISH packet for subscribers of one kind, or `None` if the message is too large for any
+    /// packet.
     #[must_use]
     #[inline]
     pub fn packet(&self, version: Version, qos: QoS, retain: bool) -> Option<Cow<'_, EncodedPublish>> {
@@ -190,14 +192,15 @@ impl Message {
         shared.as_deref().map(Cow::Borrowed)
     }
 
-    /// The same with DUP, for a client that may have it already. `None` also with QoS 0, which is never sent again.
+    /// Like [`Message::packet`], but with DUP set for a retransmission. Also returns `None` at QoS 0, which
+    /// is never retransmitted.
     #[must_use]
     pub fn packet_again(&self, version: Version, qos: QoS, retain: bool) -> Option<EncodedPublish> {
         EncodedPublish::new(&self.publish, version, qos, retain, true).ok()
     }
 }
 
-/// The place of a packet: MQTT 3.1 and 3.1.1 have the same PUBLISH.
+/// Returns the index into `packets`. MQTT 3.1 and 3.1.1 share the same PUBLISH encoding.
 #[inline]
 fn kind(version: Version, qos: QoS) -> usize {
     usize::from(version.is_v5()) * 3 + qos as usize

@@ -1,12 +1,12 @@
 //! The streams of one connection.
 
-/// Names a stream of a connection. Every transport has the control stream; only QUIC, in its multi-stream form, has others:
-/// data streams. Numbers are not used again as long as a session lives, so that what belongs to a stream that is closed
-/// never belongs to a later one.
+/// Identifies a stream of a connection. Every transport has the control stream, and only multi-stream QUIC
+/// also has data streams. Identifiers are not reused within a session, so the state of a closed stream is
+/// never attributed to a later one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId(pub u32);
 
 impl StreamId {
-    /// The stream on which CONNECT came.
+    /// The stream on which CONNECT was received.
     pub const CONTROL: StreamId = StreamId(0);
 }

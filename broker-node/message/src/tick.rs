@@ -1,11 +1,11 @@
-//! Time: on this machine's clock, and as other machines understand it.
+//! Monotonic time, and its conversion to Unix time for other machines.
 
 use std::ops::Add;
 
-/// A point in time: milliseconds on a monotonic clock with any origin.
+/// A point in time, in milliseconds on a monotonic clock with an arbitrary origin.
 ///
-/// All sessions among which messages travel must use the same clock, because the age of a message decides its
-/// remaining expiry interval. Between machines, [`Epoch`] translates.
+/// All sessions that exchange messages must use the same clock, because the age of a message determines its
+/// remaining expiry interval. [`Epoch`] converts between machines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tick(pub u64);
 
@@ -29,13 +29,13 @@ impl Add<u64> for Tick {
 
 /// The Unix time, in milliseconds, at which this machine's [`Tick`] was 0.
 ///
-/// With it a time that was taken on one machine is understood on another, and after a restart. It changes when the wall clock
-/// is set, so whoever encodes or decodes asks for it anew.
+/// It lets a time be interpreted on another machine, or after a restart. It changes when the wall clock is
+/// set, so callers obtain it again each time they encode or decode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// From both clocks, read at the same moment.
+    /// Computes the epoch from simultaneous readings of both clocks.
     #[must_use]
     pub fn at(now: Tick, unix_ms: u64) -> Epoch {
         Epoch(unix_ms.saturating_sub(now.0))

@@ -1,16 +1,23 @@
-//! The wire form: how messages, deliveries, subscription terms and sessions go to other nodes and are stored.
+//! The wire format in which messages, deliveries, subscription terms and sessions are sent to other nodes and
+//! stored.
 //!
-//! The first byte is the [`VERSION`]. Behind it stand these fields, one after the other:
+//! The first byte is the [`VERSION`]. These fields follow, in order:
 //!
-//! | value | fields |
-//! |---|---|
-//! | message | flags: QoS, RETAIN, whether it expires · Unix time in milliseconds at which it was received, 8 bytes · if it expires, its interval in seconds · topic · forwarded properties, as in PUBLISH · payload |
-//! | delivery | flags: QoS, RETAIN, whether it is shared, whether the client has another name for the topic · if it is, its group, 8 bytes · stream · subscription identifiers · message |
-//! | terms | Subscription Options (MQTT 3.8.3.1), 1 byte, and in its seventh bit whether the client has other names for the topics · subscription identifier, or 0 · stream |
-//! | session | expiry in seconds · data streams opened · for each subscription its filter, and 1 and the terms, or 0 · packet identifiers received · for each exchange in flight its packet identifier, and 1 and the delivery, or 0 · deliveries queued |
+//! - **Message**: flags (QoS, RETAIN, whether it expires); the receive time in Unix milliseconds (8 bytes);
+//!   the expiry interval in seconds, if it expires; topic; forwarded properties, as in PUBLISH; payload.
 //!
-//! Numbers are Variable Byte Integers (MQTT 1.5.5) of up to five bytes. Bytes have their length before them, lists their count.
-//! Each value has exactly one form: whatever is decoded is encoded to the same bytes.
+//! - **Delivery**: flags (QoS, RETAIN, whether it is shared, whether its topic is mapped); the group (8
+//!   bytes), if it is shared; stream; subscription identifiers; message.
+//!
+//! - **Terms**: Subscription Options (MQTT 3.8.3.1, 1 byte), with bit 6 (`0x40`) set if the topics are
+//!   mapped; the subscription identifier, or 0; stream.
+//!
+//! - **Session**: expiry in seconds; the number of data streams opened; for each subscription, its filter
+//!   followed by either 1 and the terms, or 0; received packet identifiers; for each in-flight exchange, its
+//!   packet identifier followed by either 1 and the delivery, or 0; queued deliveries.
+//!
+//! Numbers are Variable Byte Integers (MQTT 1.5.5) of up to five bytes. Byte strings are prefixed with their
+//! length, and lists with their count. The encoding is canonical: a decoded value encodes to the same bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,31 +31,31 @@ use revoq_mqtt::{
 use crate::delivery::Extras;
 use crate::{Delivery, Epoch, InFlight, KeptSession, Message, Stage, StreamId, SubscriptionTerms, Tick};
 
-/// Of the wire form. A later one gets another number, and is written once every node reads it.
+/// The wire format version. A new format gets a new number, and is written only once every node can read it.
 const VERSION: u8 = 1;
 
-/// Bytes of a number: enough for 32 bits.
+/// The maximum length of an encoded number in bytes, which is enough for 32 bits.
 const NUMBER_LEN_MAX: u32 = 5;
 
-/// Why bytes are not a value in the wire form.
+/// An error in decoding the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// A newer node wrote them, or they are something else.
+    /// The bytes were written by a newer node, or are not in this format.
     #[error("version {0} of the wire form is not known")]
     Version(u8),
-    /// More bytes are announced than there are.
+    /// The input ends before the value does.
     #[error("the bytes end before the value does")]
     Truncated,
-    /// A number of more than 32 bits, or longer than needed.
+    /// A number exceeds 32 bits, or is not minimally encoded.
     #[error("a number that is too long")]
     Number,
-    /// Flags that have no meaning.
+    /// Undefined flags are set.
     #[error("unknown flags")]
     Flags,
-    /// Entries that are repeated or out of order, or a message of QoS 0 that waits for an acknowledgement.
+    /// Entries are duplicated or out of order, or a QoS 0 message is queued or in flight.
     #[error("a session that no client can have")]
     Session,
-    /// A field that no MQTT packet may have.
+    /// A field is not valid in MQTT.
     #[error("a field that MQTT forbids")]
     Field(#[from] Fault),
 }
@@ -60,16 +67,16 @@ impl From<TryGetError> for WireError {
 }
 
 impl Message {
-    /// Appends the message. `epoch` is that of the clock by which it was received.
+    /// Appends the encoded message. `epoch` is the epoch of the clock that timestamped it.
     ///
     /// # Panics
-    /// Where `out` has a fixed size and less room than [`encoded_len`](Message::encoded_len).
+    /// Panics if `out` has a fixed size and less room than [`encoded_len`](Message::encoded_len).
     pub fn encode(&self, epoch: Epoch, out: &mut impl BufMut) {
         out.put_u8(VERSION);
         self.put(epoch, out);
     }
 
-    /// Bytes that [`encode`](Message::encode) appends.
+    /// Returns the number of bytes that [`encode`](Message::encode) appends.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         let (topic, properties, payload) = (self.topic(), self.properties(), self.payload());
@@ -79,14 +86,14 @@ impl Message {
         10 + expiry + parts.into_iter().map(|len| number_len(len as u64) + len).sum::<usize>()
     }
 
-    /// Takes a message off the front of `from`. Topic, properties and payload are slices of it; what holds on to them for
-    /// long asks for a copy that is [detached](Message::detached).
+    /// Decodes a message from the front of `from`. The topic, properties and payload are slices of that
+    /// buffer, so a caller that keeps them for long should make a [detached](Message::detached) copy.
     ///
-    /// `epoch` is that of the clock by which the message is to age here. Where the clock of the sender is ahead, the message
-    /// may come from the future: see [`received_by`](Message::received_by).
+    /// `epoch` is the epoch of the local clock that measures the message's age. If the sender's clock is
+    /// ahead, the receive time may be in the future: see [`received_by`](Message::received_by).
     ///
     /// # Errors
-    /// The first fault. What is left in `from` is of no use then.
+    /// Returns the first error found. The rest of `from` is then unusable.
     pub fn decode(from: &mut Bytes, epoch: Epoch) -> Result<Message, WireError> {
         check_version(from)?;
         Message::take(from, epoch)
@@ -130,10 +137,10 @@ impl Delivery {
         self.put(epoch, out);
     }
 
-    /// Takes a delivery off the front of `from`, as [`Message::decode`] does.
+    /// Decodes a delivery from the front of `from`, as [`Message::decode`] does.
     ///
     /// # Errors
-    /// The first fault.
+    /// Returns the first error found.
     pub fn decode(from: &mut Bytes, epoch: Epoch) -> Result<Delivery, WireError> {
         check_version(from)?;
         Delivery::take(from, epoch)
@@ -173,10 +180,10 @@ impl SubscriptionTerms {
         self.put(out);
     }
 
-    /// Takes terms off the front of `from`.
+    /// Decodes terms from the front of `from`.
     ///
     /// # Errors
-    /// The first fault.
+    /// Returns the first error found.
     pub fn decode(from: &mut Bytes) -> Result<SubscriptionTerms, WireError> {
         check_version(from)?;
         SubscriptionTerms::take(from)
@@ -245,10 +252,10 @@ impl KeptSession {
         }
     }
 
-    /// Takes a session off the front of `from`, as [`Message::decode`] does.
+    /// Decodes a session from the front of `from`, as [`Message::decode`] does.
     ///
     /// # Errors
-    /// The first fault.
+    /// Returns the first error found.
     pub fn decode(from: &mut Bytes, epoch: Epoch) -> Result<KeptSession, WireError> {
         check_version(from)?;
         Ok(KeptSession {
@@ -311,7 +318,7 @@ fn take_queued(from: &mut Bytes, epoch: Epoch) -> Result<Vec<Delivery>, WireErro
     Ok(queued)
 }
 
-/// A delivery of QoS 1 or 2: nothing else outlives a connection.
+/// Decodes a delivery at QoS 1 or 2. QoS 0 does not outlive a connection.
 fn take_guaranteed(from: &mut Bytes, epoch: Epoch) -> Result<Delivery, WireError> {
     let delivery = Delivery::take(from, epoch)?;
     if delivery.qos == QoS::AtMostOnce { Err(WireError::Session) } else { Ok(delivery) }
@@ -324,7 +331,7 @@ fn check_version(from: &mut Bytes) -> Result<(), WireError> {
     }
 }
 
-/// QoS in the lowest two bits, RETAIN above them, and one more.
+/// Writes the QoS in the lowest two bits, followed by RETAIN and the two other flags.
 #[inline]
 fn put_flags(qos: QoS, retain: bool, others: [bool; 2], out: &mut impl BufMut) {
     let others = u8::from(others[0]) << 3 | u8::from(others[1]) << 4;
@@ -367,7 +374,7 @@ fn take_bytes(from: &mut Bytes) -> Result<Bytes, WireError> {
     Ok(from.split_to(len))
 }
 
-/// Bytes of a number: seven bits in each.
+/// Returns the encoded length of a number, at seven bits per byte.
 #[inline]
 fn number_len(value: u64) -> usize {
     let bits = u64::BITS - (value | 1).leading_zeros();
@@ -390,7 +397,7 @@ fn take_number(from: &mut Bytes) -> Result<u32, WireError> {
         let byte = from.try_get_u8()?;
         value |= u64::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
-            // The last byte of a longer number is not 0, or it would not be needed.
+            // In a minimal encoding of more than one byte, the last byte is not 0.
             let is_shortest = byte != 0 || index == 0;
             return u32::try_from(value).ok().filter(|_| is_shortest).ok_or(WireError::Number);
         }

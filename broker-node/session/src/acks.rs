@@ -1,4 +1,4 @@
-//! Acknowledgements that are owed to the client, in the order of its PUBLISH packets.
+//! Pending acknowledgements to the client, in the order of its PUBLISH packets.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -6,7 +6,8 @@ use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
 use crate::StreamId;
 
-/// Names a PUBLISH of QoS 1 or 2 for which the client waits. The driver hands it back when the router has the message.
+/// Identifies a QoS 1 or 2 PUBLISH that awaits acknowledgement. The driver passes it back once the router has
+/// the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PublishToken {
     pub(crate) stream: StreamId,
@@ -15,30 +16,31 @@ pub struct PublishToken {
 }
 
 impl PublishToken {
-    /// With QoS 2 on the control stream: under which identifier it came. A log that has that publishes the message once, whatever
-    /// becomes of this connection. Identifiers of data streams end with these.
+    /// The packet identifier, for QoS 2 on the control stream. A log that records it publishes the message
+    /// exactly once, whatever happens to this connection. Identifiers on a data stream end with that stream.
     #[must_use]
     pub fn packet_id(&self) -> Option<PacketId> {
         self.packet_id
     }
 }
 
-/// PUBACK and PUBREC leave in the order in which the PUBLISH packets came ([MQTT-4.6.0-2], [MQTT-4.6.0-3]), whatever
-/// the order of answers.
+/// Sends PUBACK and PUBREC in the order in which the PUBLISH packets arrived ([MQTT-4.6.0-2],
+/// [MQTT-4.6.0-3]), regardless of the order in which the driver responds.
 #[derive(Debug, Default)]
 pub(crate) struct Acks {
-    /// On which the PUBLISH packets come: each stream has packet identifiers of its own.
+    /// The stream on which the PUBLISH packets arrive. Each stream has its own packet identifiers.
     stream: StreamId,
     waiting: VecDeque<Waiting>,
-    /// The token of the front of `waiting`; each entry behind it has the next number.
+    /// The token number of the first entry in `waiting`. Later entries are numbered consecutively.
     first: u64,
-    /// Entries of `waiting` that end in PUBACK.
+    /// The number of PUBACK entries in `waiting`.
     pubacks: usize,
-    /// QoS 2: a message of that identifier is here, and PUBREL is not. As many as there are identifiers, 65,535.
+    /// The identifiers of received QoS 2 messages that await PUBREL. Bounded by the 65,535 possible
+    /// identifiers.
     received: BTreeSet<PacketId>,
 }
 
-/// Which packet acknowledges a PUBLISH.
+/// The type of packet that acknowledges a PUBLISH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckKind {
     PubAck,
@@ -61,25 +63,26 @@ impl Acks {
         self.stream
     }
 
-    /// PUBLISH packets that wait for the router.
+    /// The number of PUBLISH packets that are waiting for the router.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// PUBLISH packets that count against Receive Maximum: without PUBACK, or without PUBCOMP (section 4.9).
+    /// The number of PUBLISH packets that count against Receive Maximum: those without a PUBACK or PUBCOMP
+    /// yet (section 4.9).
     #[inline]
     pub(crate) fn unfinished(&self) -> usize {
         self.received.len() + self.pubacks
     }
 
-    /// Whether a QoS 2 message of that identifier is here already ([MQTT-4.3.3-10]).
+    /// Whether a QoS 2 message with this identifier has already been received ([MQTT-4.3.3-10]).
     #[inline]
     pub(crate) fn is_received(&self, packet_id: PacketId) -> bool {
         self.received.contains(&packet_id)
     }
 
-    /// Takes on a PUBLISH that is to be acknowledged.
+    /// Registers a PUBLISH that must be acknowledged.
     pub(crate) fn owe(&mut self, kind: AckKind, packet_id: PacketId) -> PublishToken {
         match kind {
             AckKind::PubAck => self.pubacks += 1,
@@ -92,13 +95,13 @@ impl Acks {
         token
     }
 
-    /// A QoS 2 message came again: it is acknowledged again, in its turn, and not published.
+    /// Registers a duplicate QoS 2 PUBLISH, which is acknowledged again, in order, but not published.
     pub(crate) fn owe_again(&mut self, packet_id: PacketId) {
         let answer = Some(ReasonCode::Success);
         self.waiting.push_back(Waiting { kind: AckKind::PubRec, packet_id, answer });
     }
 
-    /// Records the answer to one PUBLISH. A token that is not waiting any more is ignored.
+    /// Records the result of one PUBLISH. Ignores a token that is no longer pending.
     pub(crate) fn answer(&mut self, token: PublishToken, reason: ReasonCode) {
         let waiting = token.number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
         if let Some(waiting) = waiting.and_then(|index| self.waiting.get_mut(index)) {
@@ -106,7 +109,7 @@ impl Acks {
         }
     }
 
-    /// The next acknowledgement that may be sent.
+    /// Returns the next acknowledgement that is ready to send.
     pub(crate) fn next(&mut self) -> Option<Packet> {
         let Waiting { kind, packet_id, answer } = *self.waiting.front()?;
         let ack = Ack::new(packet_id, answer?);
@@ -126,12 +129,13 @@ impl Acks {
         })
     }
 
-    /// For a session that goes on.
+    /// Restores the state of a resumed session.
     pub(crate) fn resume(received: BTreeSet<PacketId>) -> Acks {
         Acks { received, ..Acks::default() }
     }
 
-    /// The QoS 2 messages that the router has: the client sends the others again.
+    /// Returns the identifiers of the QoS 2 messages that the router has accepted. The client retransmits the
+    /// others.
     pub(crate) fn into_received(mut self) -> BTreeSet<PacketId> {
         for waiting in self.waiting.iter().filter(|waiting| waiting.answer.is_none_or(ReasonCode::is_error)) {
             self.received.remove(&waiting.packet_id);
@@ -139,7 +143,8 @@ impl Acks {
         self.received
     }
 
-    /// PUBREL came: the identifier is free. `None`: nothing of it is here. False: its PUBREC is still owed.
+    /// Frees an identifier on PUBREL. Returns `None` if it is unknown, or `Some(false)` without freeing it if
+    /// its PUBREC has not been sent yet.
     pub(crate) fn release(&mut self, packet_id: PacketId) -> Option<bool> {
         let owed = |waiting: &Waiting| waiting.kind == AckKind::PubRec && waiting.packet_id == packet_id;
         if !self.received.contains(&packet_id) {

@@ -4,15 +4,15 @@ use revoq_mqtt::{Publish, Topic, TopicAlias};
 
 use crate::Error;
 
-/// What each alias stands for. Aliases live as long as the connection ([MQTT-3.3.2-7]).
+/// Maps aliases to topics. Aliases last as long as the connection ([MQTT-3.3.2-7]).
 #[derive(Debug, Default)]
 pub(crate) struct Aliases {
-    /// Alias n stands at n - 1; grows with the highest alias in use.
+    /// Alias n is at index n - 1. Grows to the highest alias in use.
     topics: Vec<Option<Topic>>,
 }
 
 impl Aliases {
-    /// Gives `publish` its topic and learns the alias that it sets.
+    /// Fills in the topic of `publish` from its alias, or records the alias that it sets.
     pub(crate) fn resolve(&mut self, publish: &mut Publish, maximum: u16) -> Result<(), Error> {
         let Some(alias) = publish.properties.topic_alias.map(TopicAlias::get) else { return Ok(()) };
         if alias > maximum {

@@ -2,87 +2,95 @@
 
 use revoq_mqtt::{QoS, ReasonCode, Text};
 
-/// Limits and capabilities of a session. Every buffer, queue and map that a client can grow is bounded by one of
-/// these fields; what happens at the limit is written beside it.
+/// The limits and capabilities of a session. Every buffer, queue and map that a client can grow is bounded by
+/// one of these fields, and each field documents what happens at its limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Milliseconds from the start of the connection until the whole CONNECT must have arrived; then the
-    /// connection is closed without an answer.
+    /// How long after the connection opens a complete CONNECT must have arrived, in milliseconds. On timeout,
+    /// the connection is closed without a response.
     pub connect_timeout_ms: u64,
-    /// Authentication methods that the driver knows, for enhanced authentication of MQTT 5.0; another one is refused with
-    /// 0x8C. The exchange must be over within `connect_timeout_ms` as well, counted anew where a client that is let in
-    /// authenticates again; then it is refused with 0x87.
+    /// The methods that the driver supports for MQTT 5.0 enhanced authentication. Any other method is
+    /// rejected with 0x8C. The exchange must also finish within `connect_timeout_ms`, or the client is
+    /// rejected with 0x87. That timeout restarts when a connected client re-authenticates.
     pub authentication_methods: &'static [&'static str],
-    /// Bytes of a CONNECT packet, and of what comes before the client is let in. Applies before anybody is authenticated; a
-    /// larger one is closed upon.
+    /// The maximum size in bytes of CONNECT, and of any other packet before the client is accepted. This
+    /// limit applies before authentication, and a larger packet closes the connection.
     pub connect_size_max: u32,
-    /// Bytes of any other packet, announced as Maximum Packet Size; a larger one ends the session with 0x95.
+    /// The maximum size in bytes of any other packet, advertised as Maximum Packet Size. A larger packet ends
+    /// the session with 0x95.
     pub packet_size_max: u32,
-    /// Bytes of a client identifier; a longer one is refused with 0x85, in MQTT 3.1 and 3.1.1 with 2.
+    /// The maximum length of a client identifier in bytes. A longer one is rejected with 0x85, or with return
+    /// code 2 in MQTT 3.1 and 3.1.1.
     pub client_id_bytes_max: usize,
-    /// The longest keep-alive in seconds that is granted, or `None` for whatever the client asks. In MQTT 5.0 a
-    /// client that asks for more, or for none, is told by Server Keep Alive; older clients cannot be told and keep
-    /// what they asked for.
+    /// The maximum keep-alive in seconds, or `None` for no limit. An MQTT 5.0 client that requests more, or
+    /// no keep-alive, is sent this value as Server Keep Alive. Older clients cannot be notified, and keep the
+    /// value that they requested.
     pub keepalive_s_max: Option<u16>,
-    /// The longest Session Expiry Interval in seconds that is granted; `u32::MAX` is for ever. An MQTT 5.0 client that asks
-    /// for more is told.
+    /// The maximum Session Expiry Interval in seconds, where `u32::MAX` means never. An MQTT 5.0 client that
+    /// requests more is sent the granted value.
     pub session_expiry_s_max: u32,
-    /// The highest QoS that is served, announced as Maximum QoS: subscriptions are granted no more, and a PUBLISH above
-    /// it ends the session with 0x9B.
+    /// The highest supported QoS, advertised as Maximum QoS. Subscriptions are granted at most this QoS, and
+    /// a PUBLISH above it ends the session with 0x9B.
     pub qos_max: QoS,
-    /// PUBLISH packets of QoS 1 and 2 that the client may send before the first is acknowledged by PUBACK or PUBCOMP, at
-    /// least 1, announced as Receive Maximum; one more ends the session with 0x93. Older clients are not told: reading
-    /// them pauses where so many wait for the router, and what waits for their PUBREL is bounded by the number of packet
-    /// identifiers.
+    /// The maximum number of incoming QoS 1 and 2 PUBLISH packets that await PUBACK or PUBCOMP, advertised as
+    /// Receive Maximum. Must be at least 1. Exceeding it ends the session with 0x93. Older clients cannot be
+    /// notified: reading pauses while this many packets are waiting for the router, and messages that await
+    /// PUBREL are bounded by the number of packet identifiers.
     pub receive_max: u16,
-    /// Topic aliases that the client may set, announced as Topic Alias Maximum; a higher one ends the session
-    /// with 0x94.
+    /// The number of topic aliases that the client may set, advertised as Topic Alias Maximum. A higher alias
+    /// ends the session with 0x94.
     pub topic_alias_max: u16,
-    /// Topic aliases that we set where the client allows as many.
+    /// The number of topic aliases that the broker sets, if the client allows that many.
     pub outbound_topic_alias_max: u16,
-    /// Levels of a topic name or filter; deeper names end the session with 0x90, deeper filters get 0x8F.
+    /// The maximum number of levels in a topic name or filter. A deeper name ends the session with 0x90, and
+    /// a deeper filter is rejected with 0x8F.
     pub topic_levels_max: usize,
-    /// Subscriptions of one session; one more is answered with 0x97.
+    /// The maximum number of subscriptions per session. Further ones are rejected with 0x97.
     pub subscriptions_max: usize,
-    /// SUBSCRIBE and UNSUBSCRIBE packets that wait for the driver's answer; reading pauses there.
+    /// The maximum number of SUBSCRIBE and UNSUBSCRIBE packets that await the driver's response. Reading
+    /// pauses at the limit.
     pub requests_max: usize,
-    /// PUBLISH packets of QoS 1 and 2 sent to the client and not acknowledged by it. Its own Receive Maximum may lower
-    /// this; later messages are queued.
+    /// The maximum number of outgoing QoS 1 and 2 PUBLISH packets in flight. The client's Receive Maximum may
+    /// lower this. Further messages are queued.
     pub inflight_max: u16,
-    /// Messages that wait for the window or the write buffer. At this or the next limit the oldest QoS 0 message
-    /// is dropped; where none is left, a QoS 0 arrival is dropped and another ends the connection with 0x97. While the
-    /// client is away such an arrival is dropped.
+    /// The maximum number of messages queued for the send window or the write buffer. At this limit or at
+    /// `queue_bytes_max`, the oldest QoS 0 message is dropped. If there is none, a new QoS 0 message is
+    /// dropped, and a new QoS 1 or 2 message ends the connection with 0x97, or is dropped if the client is
+    /// offline.
     pub queue_max: usize,
-    /// Bytes of topic, properties and payload in that queue.
+    /// The maximum total size in bytes of the topics, properties and payloads in that queue.
     pub queue_bytes_max: usize,
-    /// Bytes in the write buffer from which on messages are queued, and bytes of unsent answers from which on
-    /// reading pauses. The buffer never holds more than twice this and one message.
+    /// The high-water mark of the write buffer, in bytes. Messages are queued once the buffer reaches it, and
+    /// reading pauses once unsent responses reach it. The buffer never holds more than twice this value plus
+    /// one message.
     pub write_bytes_high: usize,
-    /// Whether retained messages are served. Where not, MQTT 5.0 clients are told so and a PUBLISH with RETAIN
-    /// ends the session with 0x9A; for older clients the flag is passed on and has no effect.
+    /// Whether retained messages are supported. If not, MQTT 5.0 clients are notified, and a PUBLISH with
+    /// RETAIN ends the session with 0x9A. For older clients, the flag is passed on and has no effect.
     pub retain_available: bool,
-    /// Whether shared subscriptions are served. Where not, each `$share` filter is answered with 0x9E.
+    /// Whether shared subscriptions are supported. If not, each `$share` filter is rejected with 0x9E.
     pub shared_subscription_available: bool,
-    /// Whether filters may have wildcards. Where not, each that has is answered with 0xA2.
+    /// Whether wildcard filters are supported. If not, each one is rejected with 0xA2.
     pub wildcard_subscription_available: bool,
-    /// Whether subscriptions may have identifiers. Where not, filters of a SUBSCRIBE with one are answered with 0xA1.
+    /// Whether subscription identifiers are supported. If not, the filters of a SUBSCRIBE that has one are
+    /// rejected with 0xA1.
     pub subscription_id_available: bool,
-    /// Whether a payload that is said to be UTF-8 is looked at: one that isn't is acknowledged with 0x99, with QoS 0 it ends
-    /// the session.
+    /// Whether payloads that are declared as UTF-8 are validated. An invalid one is acknowledged with 0x99
+    /// or, at QoS 0, ends the session.
     pub payload_format_checked: bool,
-    /// PUBLISH packets that a client may send a second, after a second's worth at once; reading pauses where it is ahead.
+    /// The maximum number of PUBLISH packets per second from a client, with a burst of one second's worth.
+    /// Reading pauses while the client exceeds the rate.
     pub publish_rate_max: Option<u32>,
-    /// The same in bytes of those packets.
+    /// Like `publish_rate_max`, but in bytes of PUBLISH packets per second.
     pub publish_bytes_rate_max: Option<u32>,
-    /// Where clients are sent that are told to use another server (0x9C, 0x9D): Server Reference.
+    /// The Server Reference for clients that are redirected to another server (0x9C, 0x9D).
     pub server_reference: Option<Text>,
-    /// Response Information for MQTT 5.0 clients that ask for it: how the topics begin under which they are to be answered
+    /// The Response Information for MQTT 5.0 clients that request it: the prefix of their response topics
     /// (section 4.10).
     pub response_information: Option<Text>,
 }
 
 impl Config {
-    /// Server Reference for a client that is told `reason`.
+    /// Returns the Server Reference to send with `reason`, if any.
     pub(crate) fn reference(&self, reason: ReasonCode) -> Option<Text> {
         let elsewhere = matches!(reason, ReasonCode::UseAnotherServer | ReasonCode::ServerMoved);
         self.server_reference.clone().filter(|_| elsewhere)

@@ -1,18 +1,18 @@
-//! What ends a session by someone's fault, and the reason code that the client is told.
+//! Errors that end a session, and the reason codes that are sent to the client.
 
 use revoq_mqtt::{DecodeError, EncodeError, PacketType, QoS, ReasonCode};
 
-/// A fault that ends a session. [`Error::reason_code`] is the only mapping from faults to MQTT reason codes.
+/// An error that ends a session. [`Error::reason_code`] is the only mapping from errors to MQTT reason codes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The client sent bytes that are no packet of its version.
+    /// The client sent bytes that are not a valid packet in its protocol version.
     #[error("malformed packet")]
     Decode(#[from] DecodeError),
-    /// AUTH named another authentication method than CONNECT, or none.
+    /// AUTH had no authentication method, or a different one from CONNECT.
     #[error("AUTH has not the authentication method of CONNECT")]
     AuthenticationMethod,
-    /// A client that is let in and authenticated again did not succeed.
+    /// A connected client failed to re-authenticate.
     #[error("the client did not authenticate again")]
     NotAuthenticated(ReasonCode),
     /// The client did not authenticate in time.
@@ -21,19 +21,19 @@ pub enum Error {
     /// The client's first packet was not CONNECT.
     #[error("the first packet is not CONNECT")]
     ConnectExpected,
-    /// The client sent no whole CONNECT in time.
+    /// The client did not send a complete CONNECT in time.
     #[error("no CONNECT within {0} ms")]
     ConnectTimeout(u64),
-    /// The client was answered, and sent nothing in time that tells who it is.
+    /// The client received an early CONNACK, but did not send a topic that identifies it in time.
     #[error("no topic within {0} ms that tells who it is")]
     NotIntroduced(u64),
     /// The client sent nothing for one and a half times its keep-alive.
     #[error("nothing received for {0} ms")]
     KeepAliveTimeout(u64),
-    /// The client sent a packet that only servers send, or that has no place in the exchange.
+    /// The client sent a packet that only servers send, or that is out of sequence.
     #[error("unexpected {0:?}")]
     Unexpected(PacketType),
-    /// The client sent on a data stream what has its place on the control stream.
+    /// The client sent a packet on a data stream that is allowed only on the control stream.
     #[error("{0:?} on a data stream")]
     NotOnDataStream(PacketType),
     /// The client sent more PUBLISH packets of QoS 1 and 2 than Receive Maximum allows.
@@ -42,9 +42,9 @@ pub enum Error {
     /// The client used a topic alias above Topic Alias Maximum.
     #[error("topic alias {alias} is above {maximum}")]
     TopicAliasInvalid {
-        /// What the PUBLISH said.
+        /// The alias in the PUBLISH.
         alias: u16,
-        /// What CONNACK announced.
+        /// The maximum advertised in CONNACK.
         maximum: u16,
     },
     /// The client used a topic alias that it has not set.
@@ -53,22 +53,22 @@ pub enum Error {
     /// The client published with a QoS above Maximum QoS.
     #[error("QoS above {} is not supported", *maximum as u8)]
     QosNotSupported {
-        /// What CONNACK announced.
+        /// The maximum advertised in CONNACK.
         maximum: QoS,
     },
-    /// The client published with RETAIN, and CONNACK said that this is not available.
+    /// The client published with RETAIN, although CONNACK advertised it as unavailable.
     #[error("retained messages are not supported")]
     RetainNotSupported,
     /// The client published to a topic with too many levels.
     #[error("more than {0} topic levels")]
     TopicTooDeep(usize),
-    /// The client published with QoS 0 what it said to be UTF-8 and is not.
+    /// The client published a QoS 0 payload that is declared as UTF-8 but is not valid UTF-8.
     #[error("the payload is not UTF-8")]
     PayloadFormat,
     /// The client's PUBLISH carried a Subscription Identifier ([MQTT-3.3.4-6]).
     #[error("PUBLISH from a client with a subscription identifier")]
     SubscriptionIdFromClient,
-    /// The client's DISCONNECT asked for a session expiry that its CONNECT had not.
+    /// The client's DISCONNECT set a session expiry interval, although its CONNECT had none.
     #[error("DISCONNECT sets a session expiry interval and CONNECT had none")]
     SessionExpirySet,
     /// The client reads more slowly than messages for it arrive.
@@ -79,24 +79,25 @@ pub enum Error {
         /// The limit in bytes.
         bytes: usize,
     },
-    /// The client's Maximum Packet Size leaves no room for an answer that must be sent.
+    /// A mandatory response exceeds the client's Maximum Packet Size.
     #[error("an answer of {size} bytes is larger than the client's Maximum Packet Size {maximum}")]
     ClientPacketSize {
-        /// Bytes of the answer.
+        /// The size of the response in bytes.
         size: usize,
-        /// What CONNECT said.
+        /// The Maximum Packet Size from CONNECT.
         maximum: u32,
     },
     /// The driver broke the contract of [`Session`](crate::Session).
     #[error("the driver {0}")]
     Driver(&'static str),
-    /// A packet of ours cannot be encoded.
+    /// An outgoing packet cannot be encoded.
     #[error("cannot encode a packet")]
     Encode(#[from] EncodeError),
 }
 
 impl Error {
-    /// What a DISCONNECT (or a CONNACK, if it is not yet sent) tells an MQTT 5.0 client.
+    /// Returns the reason code for an MQTT 5.0 client. It is sent in DISCONNECT, or in CONNACK if that has
+    /// not been sent yet.
     #[must_use]
     pub fn reason_code(&self) -> ReasonCode {
         match self {

@@ -1,9 +1,9 @@
 //! One client's MQTT protocol state machine.
 //!
-//! [`Session`] is a plain value: bytes and events go in with the time, outputs and bytes come out, and a small
-//! driver does what they say. It has no socket, clock, thread or randomness.
+//! [`Session`] is sans-I/O: it takes bytes and events with the current time, and produces bytes and outputs
+//! for a small driver to carry out. It has no socket, clock, thread or randomness.
 //!
-//! Statement numbers `[MQTT-x.x.x-n]` are those of MQTT 5.0 unless 3.1.1 is named.
+//! Statement numbers `[MQTT-x.x.x-n]` refer to MQTT 5.0 unless 3.1.1 is named.
 
 mod acks;
 mod aliases;

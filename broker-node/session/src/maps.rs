@@ -1,14 +1,15 @@
-//! Messages of a client that calls some topics otherwise than they are called here.
+//! Applies topic maps, which translate between a client's topic names and the broker's.
 //!
-//! What comes from the client is renamed when it is taken, and what goes to it when it is sent. Everything in between, and
-//! everything that is kept, has the names of here.
+//! Incoming messages are translated when they are received, and outgoing messages when they are sent.
+//! Everything in between, and everything that is stored, uses the broker's names.
 
 use std::sync::Arc;
 
 use revoq_message::{Delivery, Message};
 use revoq_mqtt::{Forwarded, ForwardedProperty, Meant, Publish, Topic, TopicMaps};
 
-/// Gives a message of the client the names of here. False: it is for topics that the client has not.
+/// Translates an incoming message to the broker's topic names. Returns false if its topic or response topic
+/// has no translation for this client.
 #[inline]
 pub(crate) fn take_in(maps: &TopicMaps, publish: &mut Publish) -> bool {
     maps.is_empty() || rename(maps, &mut publish.topic, &mut publish.properties.forwarded)
@@ -30,7 +31,8 @@ fn rename(maps: &TopicMaps, topic: &mut Topic, forwarded: &mut Forwarded) -> boo
     }
 }
 
-/// The will of a client under the names of here; `None` where it has no such topics.
+/// Translates a client's will to the broker's topic names. Returns `None` if its topic or response topic has
+/// no translation for this client.
 #[must_use]
 pub fn meant_will(maps: &TopicMaps, will: Arc<Message>) -> Option<Arc<Message>> {
     if maps.is_empty() {
@@ -40,7 +42,7 @@ pub fn meant_will(maps: &TopicMaps, will: Arc<Message>) -> Option<Arc<Message>> 
     rename(maps, &mut topic, &mut forwarded).then(|| Arc::new(will.renamed(topic, forwarded).detached()))
 }
 
-/// A delivery under the client's own names.
+/// Translates a delivery to the client's topic names.
 pub(crate) fn give_out(maps: &TopicMaps, delivery: &Delivery) -> Delivery {
     let message = delivery.message();
     let topic = maps.called_topic(message.topic()).unwrap_or_else(|| message.topic().clone());

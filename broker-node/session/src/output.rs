@@ -1,4 +1,4 @@
-//! What a session asks of its driver, and what the driver answers.
+//! Requests from a session to its driver, and the driver's responses.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,91 +8,94 @@ use revoq_mqtt::{ClientId, PacketId, ReasonCode, Text, TopicFilter, Version};
 
 use crate::{Delivery, Error, Message, PublishToken, SessionState, StreamId, SubscriptionTerms, TopicMaps};
 
-/// What the driver is to do, in this order.
+/// An action for the driver. Outputs must be carried out in order.
 #[derive(Debug)]
 pub enum Output {
-    /// Say what is to be made of a client's word in enhanced authentication, and call
-    /// [`Session::handle_authentication`](crate::Session::handle_authentication). Before the client is let in nothing else
-    /// is read from it meanwhile.
+    /// Evaluate a step of enhanced authentication, and call
+    /// [`Session::handle_authentication`](crate::Session::handle_authentication). If the client has not been
+    /// accepted yet, nothing more is read from it until then.
     Authenticate(Box<AuthenticationRequest>),
-    /// Decide about a client and call [`Session::handle_admission`](crate::Session::handle_admission). Nothing
-    /// else is read from the client before that.
+    /// Accept or reject a client by calling [`Session::handle_admission`](crate::Session::handle_admission).
+    /// Nothing more is read from the client until then.
     Connect(Box<ConnectRequest>),
-    /// After [`Admission::Introduce`]: the topic of the client's first PUBLISH, or the first filter of its first SUBSCRIBE. Decide
-    /// about the client by that and call [`Session::handle_admission`](crate::Session::handle_admission) again.
+    /// Follows [`Admission::Introduce`], with the topic of the client's first PUBLISH or the first filter of
+    /// its first SUBSCRIBE. Use it to accept or reject the client, and call
+    /// [`Session::handle_admission`](crate::Session::handle_admission) again.
     Introduced(String),
-    /// Route a message. With a token (QoS 1 and 2), call
-    /// [`Session::handle_published`](crate::Session::handle_published) when the router has it, or
-    /// has refused it.
+    /// Route a message. If there is a token (QoS 1 and 2), call
+    /// [`Session::handle_published`](crate::Session::handle_published) once the router has accepted or
+    /// rejected the message.
     Publish {
         /// The message, ready to be shared.
         message: Arc<Message>,
-        /// Present when the client waits for an acknowledgement.
+        /// Present if the client expects an acknowledgement.
         token: Option<PublishToken>,
     },
-    /// Add subscriptions and call [`Session::handle_subscribed`](crate::Session::handle_subscribed) with a reason
-    /// code for each filter: the granted QoS, or why not. Filters that the session refuses itself are not here;
-    /// if none is left, there is no output.
+    /// Add subscriptions, and call [`Session::handle_subscribed`](crate::Session::handle_subscribed) with a
+    /// reason code for each filter: the granted QoS or an error. Filters that the session rejects itself are
+    /// omitted. If it rejects all of them, there is no output.
     Subscribe {
-        /// On which the client asks; names the request in the answer, ...
+        /// The stream on which the request arrived.
         stream: StreamId,
-        /// ... as this does.
+        /// The packet identifier. Together with `stream`, it identifies the request in the response.
         packet_id: PacketId,
-        /// In the order of the SUBSCRIBE. One that the client already has is to be replaced.
+        /// The filters, in the order of the SUBSCRIBE. Each replaces any existing subscription to that
+        /// filter.
         filters: Vec<(TopicFilter, SubscriptionTerms)>,
     },
     /// Remove subscriptions and call [`Session::handle_unsubscribed`](crate::Session::handle_unsubscribed) with a
     /// reason code for each filter.
     Unsubscribe {
-        /// On which the client asks; names the request in the answer, ...
+        /// The stream on which the request arrived.
         stream: StreamId,
-        /// ... as this does.
+        /// The packet identifier. Together with `stream`, it identifies the request in the response.
         packet_id: PacketId,
-        /// In the order of the UNSUBSCRIBE.
+        /// The filters, in the order of the UNSUBSCRIBE.
         filters: Vec<TopicFilter>,
     },
-    /// Have the log store under which packet identifiers the messages at these positions are sent, and call
-    /// [`Session::handle_sending`](crate::Session::handle_sending) for each when it has. An identifier that the log knows already
-    /// stands for the new message from then on.
+    /// Record in the log the packet identifiers assigned to the messages at these positions, then call
+    /// [`Session::handle_sending`](crate::Session::handle_sending) for each. An identifier that is already in
+    /// the log refers to the new message from then on.
     Sending(Vec<(PacketId, u64)>),
-    /// Have the log store that the client has the messages with these packet identifiers, and call
-    /// [`Session::handle_received`](crate::Session::handle_received) for each when it has. They are never to be sent again.
+    /// Record in the log that the client has received the messages with these packet identifiers, then call
+    /// [`Session::handle_received`](crate::Session::handle_received) for each. They must never be sent again.
     Received(Vec<PacketId>),
-    /// Have the log forget these packet identifiers, under which the client published with QoS 2, and call
-    /// [`Session::handle_released`](crate::Session::handle_released) for each when it has. They may stand for other messages then.
+    /// Remove from the log these packet identifiers of incoming QoS 2 messages, then call
+    /// [`Session::handle_released`](crate::Session::handle_released) for each. They may then be reused for
+    /// other messages.
     Released(Vec<PacketId>),
-    /// The last output: write what [`Session::write_buffer`](crate::Session::write_buffer) holds, close the
-    /// connection, take the session out of the router and publish the will.
+    /// The last output. Flush [`Session::write_buffer`](crate::Session::write_buffer), close the connection,
+    /// remove the session from the router and publish the will.
     Closed(CloseReason),
 }
 
-/// Who wants to connect, and as what.
+/// A client's request to connect.
 #[derive(Clone)]
 pub struct ConnectRequest {
-    /// `None` when the client leaves it to the server: the answer then names one.
+    /// The client identifier, or `None` if the server must assign one in its response.
     pub client_id: Option<ClientId>,
     /// The protocol version of the client.
     pub version: Version,
-    /// Clean Start, in MQTT 3.1 and 3.1.1 Clean Session.
+    /// Clean Start, or Clean Session in MQTT 3.1 and 3.1.1.
     pub clean_start: bool,
-    /// Seconds for which the session is to be kept once its connection has ended, as far as
-    /// [`Config::session_expiry_s_max`](crate::Config::session_expiry_s_max) allows; `u32::MAX` is for ever. Without
-    /// Clean Session of MQTT 3.1 and 3.1.1 the client asks for that.
+    /// The session expiry interval in seconds, limited by
+    /// [`Config::session_expiry_s_max`](crate::Config::session_expiry_s_max). `u32::MAX` means never, which
+    /// is what an MQTT 3.1 or 3.1.1 client requests by clearing Clean Session.
     pub session_expiry_s: u32,
     /// User Name.
     pub username: Option<Text>,
     /// Password; in MQTT 5.0 it may come without a user name.
     pub password: Option<Bytes>,
-    /// Keep-alive in seconds that the client asked for; 0 is none.
+    /// The requested keep-alive in seconds, or 0 for none.
     pub keepalive_s: u16,
-    /// The will, which [`CloseReason`] hands back if it is to be published.
+    /// The will. [`CloseReason`] returns it if it must be published.
     pub will: Option<Arc<Message>>,
-    /// Seconds for which it waits then.
+    /// The Will Delay Interval in seconds.
     pub will_delay_s: u32,
 }
 
 impl fmt::Debug for ConnectRequest {
-    /// Without the password.
+    /// Omits the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConnectRequest")
             .field("client_id", &self.client_id)
@@ -102,21 +105,22 @@ impl fmt::Debug for ConnectRequest {
     }
 }
 
-/// A client's word in enhanced authentication (section 4.12).
+/// A client's step in enhanced authentication (section 4.12).
 #[derive(Clone, PartialEq, Eq)]
 pub struct AuthenticationRequest {
-    /// Of the client; `None` when it leaves that to the server.
+    /// The client identifier, or `None` if the server must assign one.
     pub client_id: Option<ClientId>,
-    /// One of [`Config::authentication_methods`](crate::Config::authentication_methods): that of CONNECT.
+    /// The method from CONNECT, which is one of
+    /// [`Config::authentication_methods`](crate::Config::authentication_methods).
     pub method: Text,
-    /// Authentication Data; empty where there is none.
+    /// The Authentication Data, or empty if there is none.
     pub data: Bytes,
-    /// It is the first word of an exchange: that of CONNECT, or of a client that is let in and authenticates again.
+    /// Whether this step starts an exchange, either in CONNECT or as a re-authentication.
     pub begins: bool,
 }
 
 impl fmt::Debug for AuthenticationRequest {
-    /// Without the data.
+    /// Omits the data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AuthenticationRequest")
             .field("method", &self.method)
@@ -125,52 +129,54 @@ impl fmt::Debug for AuthenticationRequest {
     }
 }
 
-/// What is made of an [`AuthenticationRequest`].
+/// The driver's response to an [`AuthenticationRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthenticationAnswer {
-    /// The client is to say more: it is sent this.
+    /// The exchange continues, and this challenge is sent to the client.
     Continue(Bytes),
-    /// The client is who it says; this goes with CONNACK, or with the AUTH that ends the exchange. Before CONNACK
-    /// [`Output::Connect`] follows.
+    /// The client is authenticated. The data is sent in CONNACK, or in the AUTH that ends the exchange. If
+    /// CONNACK has not been sent yet, [`Output::Connect`] follows.
     Success(Option<Bytes>),
-    /// It is not: CONNACK or DISCONNECT has this reason.
+    /// Authentication failed. The reason is sent in CONNACK or DISCONNECT.
     Failure(ReasonCode),
 }
 
-/// The driver's verdict on a [`ConnectRequest`].
+/// The driver's decision on a [`ConnectRequest`].
 #[derive(Debug)]
 pub enum Admission {
-    /// Let the client in.
+    /// Accept the client.
     Accept(Accept),
-    /// Answer as if the client were let in, and wait for the topic that tells who it is: [`Output::Introduced`]. Until then it has
-    /// no session, and no will. It is told that there is no session: the driver is to end an earlier one.
+    /// Send a successful CONNACK, and wait for the topic that identifies the client ([`Output::Introduced`]).
+    /// Until then, the client has no session and no will. CONNACK reports that no session is present, so the
+    /// driver must end any earlier one.
     Introduce {
-        /// As [`Accept::client_id`].
+        /// See [`Accept::client_id`].
         client_id: Option<ClientId>,
     },
-    /// Answer with a refusal and close.
+    /// Reject the client and close the connection.
     Refuse {
         /// Mapped to a return code for MQTT 3.1 and 3.1.1.
         reason: ReasonCode,
-        /// For the person at the client's end; sent to MQTT 5.0 clients that want problem information.
+        /// A human-readable reason, sent to MQTT 5.0 clients that request problem information.
         text: Option<String>,
     },
 }
 
-/// What is decided about a client that is let in.
+/// The settings for an accepted client.
 #[derive(Debug, Default)]
 pub struct Accept {
     /// The generated identifier; required when [`ConnectRequest::client_id`] was `None`, else ignored.
     pub client_id: Option<ClientId>,
-    /// Seconds of keep-alive in place of what the client asked for. Sent to MQTT 5.0 clients, and without effect
-    /// on older ones, which cannot be told.
+    /// A keep-alive in seconds that overrides the client's. It is sent to MQTT 5.0 clients, and has no effect
+    /// on older ones, which cannot be notified.
     pub keepalive_s: Option<u16>,
-    /// What [`CloseReason::session`] of an earlier connection handed out: the session goes on, and the client is told so
-    /// (Session Present). Never with [`ConnectRequest::clean_start`] ([MQTT-3.1.2-4]).
+    /// The session to resume, from [`CloseReason::session`] of an earlier connection. CONNACK then sets
+    /// Session Present. Must be `None` with [`ConnectRequest::clean_start`] ([MQTT-3.1.2-4]).
     pub session: Option<Box<SessionState>>,
-    /// The client's own names for topics. Those of here are in everything that the session hands out.
+    /// The client's topic maps. All outputs of the session use the broker's topic names.
     pub topic_maps: TopicMaps,
-    /// A log keeps the session: [`Session::take_progress`](crate::Session::take_progress) is to be called.
+    /// Whether a log stores the session. If so, the driver must call
+    /// [`Session::take_progress`](crate::Session::take_progress).
     pub is_logged: bool,
 }
 
@@ -179,30 +185,30 @@ pub struct Accept {
 pub struct CloseReason {
     /// Who ended it and why.
     pub cause: Cause,
-    /// The will, if it is to be published; its age counts from the end of the connection. After [`Cause::Cut`] it is
-    /// the driver's choice whether to publish it.
+    /// The will, if it must be published. Its age counts from the end of the connection. After
+    /// [`Cause::Cut`], the driver decides whether to publish it.
     pub will: Option<Arc<Message>>,
-    /// Seconds after which the will is due, unless the session goes on before ([MQTT-3.1.3-9]) or ends before (section
-    /// 3.1.3.2.2). Never more than the session is kept for.
+    /// The delay in seconds before the will is due, unless the session is resumed ([MQTT-3.1.3-9]) or ends
+    /// (section 3.1.3.2.2) first. Never exceeds the session expiry interval.
     pub will_delay_s: u32,
-    /// What is to be kept of the session; `None` if it ends with the connection. What was to be delivered to the client and
-    /// was not is to be given to it as well.
+    /// The session state to persist, or `None` if the session ends with the connection. The driver must also
+    /// pass it any deliveries that are still pending for the client.
     pub session: Option<Box<SessionState>>,
-    /// Messages of shared subscriptions that other members are to get: where the session ends.
+    /// If the session ends, the messages of shared subscriptions to pass to other members.
     pub transferable: Vec<Delivery>,
 }
 
 /// Who ended a session and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The client, by DISCONNECT with this reason.
+    /// The client sent DISCONNECT with this reason.
     Disconnected(ReasonCode),
     /// The connection ended without a DISCONNECT.
     ConnectionLost,
-    /// The client was refused in CONNACK with this reason.
+    /// The client was rejected in CONNACK with this reason.
     Refused(ReasonCode),
-    /// The driver, by [`Session::handle_cut`](crate::Session::handle_cut).
+    /// The driver called [`Session::handle_cut`](crate::Session::handle_cut).
     Cut(ReasonCode),
-    /// A fault, almost always the client's.
+    /// An error occurred, almost always caused by the client.
     Failed(Error),
 }

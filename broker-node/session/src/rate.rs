@@ -1,26 +1,28 @@
-//! How often something may happen.
+//! Rate limiting.
 
 use crate::Tick;
 
-/// What may come at once: a second's worth.
+/// The burst allowance: one second's worth.
 const BURST_US: u64 = 1_000_000;
 
-/// A rate that is allowed, with a second's worth at once: the moment at which what came would have come at that rate. Who
-/// is ahead by more than the burst waits until it isn't.
+/// A rate limiter that allows a burst of one second's worth.
+///
+/// It tracks the time at which the units charged so far would have arrived at the allowed rate. While that
+/// time is ahead of the clock by more than the burst, the caller must wait.
 #[derive(Debug, Default)]
 pub struct Rate {
     at_us: u64,
 }
 
 impl Rate {
-    /// So many units came, of `per_s` that may come a second; `None` is no limit.
+    /// Charges `units` against a limit of `per_s` per second. `None` means unlimited.
     pub fn charge(&mut self, now: Tick, units: u64, per_s: Option<u32>) {
         let Some(per_s) = per_s else { return };
         let cost_us = units.saturating_mul(1_000_000) / u64::from(per_s.max(1));
         self.at_us = self.at_us.max(now.0.saturating_mul(1_000)).saturating_add(cost_us);
     }
 
-    /// One more unit comes, unless it comes too early; whether it may.
+    /// Charges one unit and returns true, unless the rate is already exceeded.
     #[must_use]
     pub fn admits(&mut self, now: Tick, per_s: Option<u32>) -> bool {
         let is_due = self.paused_until(now).is_none();
@@ -30,7 +32,7 @@ impl Rate {
         is_due
     }
 
-    /// When the next may come, if not at once.
+    /// Returns when the next unit is allowed, or `None` if it is allowed now.
     #[must_use]
     pub fn paused_until(&self, now: Tick) -> Option<Tick> {
         let until = Tick(self.at_us.saturating_sub(BURST_US).div_ceil(1_000));

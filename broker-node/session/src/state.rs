@@ -1,4 +1,4 @@
-//! What of a session outlives its connection.
+//! The session state that outlives a connection.
 
 use std::collections::BTreeSet;
 
@@ -9,48 +9,49 @@ use crate::acks::{Acks, PublishToken};
 use crate::outbound::{Offered, Queue};
 use crate::{Config, Delivery, Tick};
 
-/// Session State (MQTT 5.0 section 4.1) of a client that is away: handed out by
-/// [`CloseReason`](crate::CloseReason), and given back with [`Accept`](crate::Accept) when the client is there again.
+/// The Session State (MQTT 5.0 section 4.1) of an offline client. [`CloseReason`](crate::CloseReason) returns
+/// it, and [`Accept`](crate::Accept) takes it back when the client reconnects.
 ///
-/// To be stored, or sent to another node, it becomes a [`KeptSession`], and is made of one again. The terms of its subscriptions
-/// are not here: the router has them, as of any other.
+/// It converts to and from a [`KeptSession`] for storage or for transfer to another node. It does not include
+/// the subscription terms, which the router holds, as for any other session.
 #[derive(Debug, Default)]
 pub struct SessionState {
     pub(crate) expiry_s: u32,
     pub(crate) streams_opened: u32,
     pub(crate) subscriptions: BTreeSet<TopicFilter>,
-    /// QoS 2 messages for which PUBREL did not come. Of those that the router has not, it may still get some, up to the
-    /// moment at which the state is handed out.
+    /// Incoming QoS 2 messages that await PUBREL. The router may still accept pending ones until the state is
+    /// returned to the driver.
     pub(crate) acks: Acks,
-    /// Of the data streams, up to that moment.
+    /// Like `acks`, for the data streams. Empty once the state is returned to the driver.
     pub(crate) stream_acks: Vec<Acks>,
-    /// QoS 1 and 2 messages that were sent and are not acknowledged.
+    /// QoS 1 and 2 messages that were sent but not acknowledged.
     pub(crate) in_flight: Vec<InFlight>,
-    /// QoS 1 and 2 messages that are to be sent.
+    /// QoS 1 and 2 messages that have not been sent yet.
     pub(crate) queue: Queue,
 }
 
 impl SessionState {
-    /// Seconds for which it is to be kept, from the end of the connection on; `u32::MAX` is for ever.
+    /// The session expiry interval in seconds, counted from the end of the connection. `u32::MAX` means
+    /// never.
     #[must_use]
     pub fn expiry_s(&self) -> u32 {
         self.expiry_s
     }
 
-    /// Data streams that the session ever had.
+    /// The number of data streams opened in the session so far.
     #[must_use]
     pub fn streams_opened(&self) -> u32 {
         self.streams_opened
     }
 
-    /// Messages that wait for the client, and their bytes of topic, properties and payload.
+    /// Returns the number of queued messages, and the total bytes of their topics, properties and payloads.
     #[must_use]
     pub fn queued(&self) -> (usize, usize) {
         (self.queue.len(), self.queue.bytes())
     }
 
-    /// Messages of QoS 1 that a log stores, that were sent and are not acknowledged: their packet identifiers and
-    /// [positions](Delivery::position). They are to be sent again under the same identifiers ([MQTT-4.4.0-1]).
+    /// Returns the packet identifiers and [positions](Delivery::position) of the in-flight QoS 1 messages
+    /// that are stored in a log. They must be retransmitted with the same identifiers ([MQTT-4.4.0-1]).
     pub fn unacknowledged(&self) -> impl Iterator<Item = (PacketId, u64)> {
         self.in_flight.iter().filter_map(|exchange| match &exchange.stage {
             Stage::Published(delivery) if delivery.qos() == QoS::AtLeastOnce => {
@@ -60,8 +61,8 @@ impl SessionState {
         })
     }
 
-    /// When the session ends: messages of shared subscriptions that other members are to get. What was sent with QoS 2 is
-    /// not among them: the client may have it.
+    /// Ends the session, and returns the messages of shared subscriptions to pass to other members. QoS 2
+    /// messages that were already sent are excluded, because the client may have received them.
     pub fn into_transferable(self) -> impl Iterator<Item = Delivery> {
         let sent = self.in_flight.into_iter().filter_map(|exchange| match exchange.stage {
             Stage::Published(delivery) if delivery.qos() == QoS::AtLeastOnce => Some(delivery),
@@ -70,7 +71,7 @@ impl SessionState {
         sent.chain(self.queue.into_deliveries()).filter(Delivery::is_transferable)
     }
 
-    /// The router has a message after all.
+    /// Records a result from the router that arrived after the connection ended.
     pub(crate) fn answer(&mut self, token: PublishToken, reason: ReasonCode) {
         let mut all = std::iter::once(&mut self.acks).chain(&mut self.stream_acks);
         if let Some(acks) = all.find(|acks| acks.stream() == token.stream) {
@@ -78,8 +79,9 @@ impl SessionState {
         }
     }
 
-    /// From now on nothing reaches the router: what it has not, the client sends again, all of it on one stream. An identifier
-    /// that it used on two stands for nothing then: a message that is taken twice is better than one that is lost.
+    /// Finalizes the incoming QoS 2 state once no more messages can reach the router. The client retransmits
+    /// those that the router has not accepted, all on one stream. An identifier that it used on two streams
+    /// is therefore forgotten: a duplicate message is better than a lost one.
     pub(crate) fn settle(&mut self) {
         let mut received = std::mem::take(&mut self.acks).into_received();
         let mut ambiguous = Vec::new();
@@ -92,9 +94,9 @@ impl SessionState {
         self.acks = Acks::resume(received);
     }
 
-    /// A message for the client while it is away. False: it is not kept, because it is of QoS 0 or because the queue is
-    /// full: what came before keeps its place. Stored messages stay in their log instead, which would not hear of those that
-    /// expire here.
+    /// Queues a message for the offline client. Returns false if the message is dropped, because it is QoS 0
+    /// or the queue is full. Older messages are not evicted. Stored messages must stay in their log instead,
+    /// because the log would not learn of those that expire here.
     pub fn handle_delivery(&mut self, now: Tick, delivery: &Delivery, config: &Config) -> bool {
         if delivery.qos() == QoS::AtMostOnce {
             return false;
@@ -108,7 +110,7 @@ impl SessionState {
     }
 }
 
-/// Without the terms of the subscriptions.
+/// The subscription terms are left as `None`.
 impl From<SessionState> for KeptSession {
     fn from(state: SessionState) -> KeptSession {
         KeptSession {
@@ -122,8 +124,8 @@ impl From<SessionState> for KeptSession {
     }
 }
 
-/// The messages are taken on whatever the limits of a queue say. What is small leaves the buffer from which the session was
-/// decoded: the last message would keep all of it.
+/// The queue limits are ignored. Small messages are copied out of the buffer from which the session was
+/// decoded, or the last of them would keep the whole buffer alive.
 impl From<KeptSession> for SessionState {
     fn from(kept: KeptSession) -> SessionState {
         let waiting = |exchange: InFlight| match exchange.stage {

@@ -1,4 +1,4 @@
-//! The wire form from outside: what is encoded is decoded to the same, by any machine, and nothing else is decoded.
+//! Black-box tests of the wire format: values round-trip on any machine, and invalid input is rejected.
 
 #[path = "../../../mqtt/tests/codec/generate.rs"]
 #[expect(dead_code, reason = "the codec's own tests use all of it")]
@@ -78,12 +78,12 @@ fn session() -> KeptSession {
     }
 }
 
-/// What stands in a message behind the version.
+/// The encoding of a message, after the version byte.
 const MESSAGE: &[u8] = b"\x0d\0\0\x01\x9b\x30\0\x12\x34\xac\x02\x03a/b\x07\x26\0\x01k\0\x01v\x05hello";
 const DELIVERY: &[u8] = b"\x0d\x01\x02\x03\x04\x05\x06\x07\x08\x02\x01\xc8\x01";
 const TERMS: &[u8] = b"\x1d\xc8\x01\x02";
 
-/// Nodes of other versions read these bytes, and stored ones stay: a change needs a new version of the form.
+/// Other releases read these bytes, and stored data persists, so any change needs a new format version.
 #[test]
 fn version_1_is_fixed() {
     let bytes = encoded(|out| message(Some(300)).encode(EPOCH, out));
@@ -124,7 +124,7 @@ fn a_position_stays_with_its_log() {
 fn a_message_is_as_old_elsewhere() {
     let mut bytes = encoded(|out| message(Some(100)).encode(EPOCH, out));
     let received_ms = EPOCH.0 + 0x1234;
-    // Machines that began long before, just before and long after the message was received.
+    // Machines that started long before, just before and long after the message was received.
     for began_ms in [received_ms - 5_000_000, received_ms - 1, received_ms + 40_000] {
         let here = Epoch::at(Tick(7), began_ms + 7);
         assert_eq!(here, Epoch(began_ms));
@@ -177,7 +177,7 @@ fn each_fault_is_told() {
 fn a_session_that_cannot_be_is_refused() {
     let at_most_once = &b"\0\0\0\0\0\0\0\0\0\0\0\0\x01t\0\0"[..];
     let table = [
-        // Filters and received identifiers that are there twice, or not in order.
+        // Filters and received identifiers that are duplicated or out of order.
         (&b"\x01\0\0\x02\x01a\0\x01a\0"[..], &b""[..], WireError::Session),
         (b"\x01\0\0\x02\x01b\0\x01a\0", b"", WireError::Session),
         (b"\x01\0\0\0\x02\0\x02\0\x02", b"", WireError::Session),
@@ -206,7 +206,7 @@ fn every_cut_is_noticed() {
     }
 }
 
-/// Whatever is decoded is encoded to the bytes that it was made of.
+/// Checks that any value that decodes is encoded back to the same bytes.
 fn check_canonical<T: Debug>(
     bytes: &Bytes,
     decode: impl FnOnce(&mut Bytes) -> Result<T, WireError>,

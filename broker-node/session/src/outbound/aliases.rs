@@ -1,10 +1,11 @@
-//! Topic aliases that we set towards the client (MQTT 3.3.2.3.4).
+//! Topic aliases for outgoing messages (MQTT 3.3.2.3.4).
 
 use std::collections::HashMap;
 
 use revoq_mqtt::{Topic, TopicAlias};
 
-/// The first topics get the aliases that the client allows; there are no others until the connection ends.
+/// Assigns the aliases that the client allows to the first topics sent. They are never reassigned during the
+/// connection.
 #[derive(Debug, Default)]
 pub(crate) struct Aliases {
     topics: HashMap<Topic, TopicAlias>,
@@ -16,7 +17,7 @@ impl Aliases {
         Aliases { topics: HashMap::new(), maximum }
     }
 
-    /// The alias of a topic, and whether the client knows it already.
+    /// Returns the alias for a topic, and whether the client already knows it.
     pub(crate) fn find(&self, topic: &Topic) -> (Option<TopicAlias>, bool) {
         if self.maximum == 0 {
             return (None, false);
@@ -27,7 +28,7 @@ impl Aliases {
         }
     }
 
-    /// The client was told the alias of [`Aliases::find`].
+    /// Records that the alias from [`Aliases::find`] was sent to the client.
     pub(crate) fn learn(&mut self, topic: &Topic) {
         if let Some(alias) = self.next() {
             self.topics.insert(topic.detached(), alias);

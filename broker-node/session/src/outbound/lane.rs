@@ -1,4 +1,4 @@
-//! What each stream of a connection has of its own towards the client.
+//! The outbound state of each stream of a connection.
 
 use bytes::BytesMut;
 
@@ -7,17 +7,20 @@ use super::queue::Queue;
 use super::window::Flight;
 use crate::StreamId;
 
-/// A write buffer, a queue and a quota: a stream whose client doesn't read it holds up no other.
+/// A stream's write buffer, queue and send quota. A stream that the client does not read cannot block the
+/// others.
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
     pub(super) stream: StreamId,
     pub(super) buffer: BytesMut,
-    /// Only of the control stream: clients differ in whether an alias holds for a stream or for all.
+    /// Used only on the control stream, because clients disagree on whether an alias is per stream or per
+    /// connection.
     pub(super) aliases: Aliases,
     pub(super) queue: Queue,
-    /// Bytes of answers appended since the buffer was last seen empty: what the client itself makes us buffer.
+    /// The bytes of responses appended since the buffer was last seen empty. This is the buffering that the
+    /// client itself causes.
     pub(super) answer_bytes: usize,
-    /// While another is in view.
+    /// The stream's in-flight count, held here while another stream is current.
     pub(super) flight: Flight,
 }
 

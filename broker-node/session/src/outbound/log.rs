@@ -1,4 +1,4 @@
-//! Messages that a log stores for the client: what the log is asked, and what it is told.
+//! Outbound messages that are stored in a log, and the updates that the log must record.
 
 use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
@@ -6,28 +6,30 @@ use super::Outbound;
 use super::window::Awaited;
 use crate::{Config, Delivery, Error, StreamId};
 
-/// What is over since the last call of [`Session::take_progress`](crate::Session::take_progress), for the log that stores the
-/// client's messages.
+/// The progress since the last call to [`Session::take_progress`](crate::Session::take_progress), for the log
+/// that stores the client's messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// [Positions](Delivery::position) of messages that are never sent again, each once: acknowledged, refused by the client,
-    /// expired, withdrawn, or too large for any packet of this client. With QoS 2 an acknowledged one is here once
-    /// [`Session::handle_received`](crate::Session::handle_received) was called.
+    /// The [positions](Delivery::position) of messages that will never be sent again, each reported once.
+    /// They were acknowledged, rejected by the client, expired, withdrawn, or too large for this client. An
+    /// acknowledged QoS 2 message is included once
+    /// [`Session::handle_received`](crate::Session::handle_received) has been called.
     pub finished: Vec<u64>,
-    /// Packet identifiers of QoS 2 that may stand for another message: PUBCOMP came, or the message was given up. Also those
-    /// that an earlier connection left to this one.
+    /// QoS 2 packet identifiers that may be reused, because PUBCOMP arrived or the message was abandoned.
+    /// Includes those inherited from an earlier connection.
     pub completed: Vec<PacketId>,
 }
 
-/// What the log is still to hear.
+/// Updates that have not been passed to the log yet.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     progress: Progress,
-    /// PUBREC came for these, and the log was not asked yet.
+    /// Identifiers for which PUBREC has arrived.
     received: Vec<PacketId>,
-    /// PUBREL came for these from the client, and the log was not asked yet.
+    /// Identifiers for which the client's PUBREL has arrived.
     released: Vec<PacketId>,
-    /// Messages moved up while the write buffer was filled, and some need an identifier now.
+    /// Whether the queue advanced while the write buffer was filled, so that more messages need an
+    /// identifier.
     is_due: bool,
 }
 
@@ -36,24 +38,24 @@ impl Outbound {
         self.log.get_or_insert_default()
     }
 
-    /// A log keeps the session of this client.
+    /// Marks the session as stored in a log.
     pub(crate) fn begin_log(&mut self) {
         self.log();
     }
 
-    /// PUBREL came from the client. Whether the log is to know that before PUBCOMP leaves: identifiers of data streams are not known to
-    /// it.
+    /// Handles a PUBREL from the client. Returns whether the log must record it before PUBCOMP is sent. The
+    /// log does not track identifiers on data streams.
     pub(crate) fn await_release(&mut self, packet_id: PacketId) -> bool {
         let log = self.log.as_mut().filter(|_| self.lane.stream == StreamId::CONTROL);
         log.map(|log| log.released.push(packet_id)).is_some()
     }
 
-    /// The identifiers for which PUBREL came, and of which the log does not know that.
+    /// Takes the identifiers whose PUBREL has not been reported to the log yet.
     pub(crate) fn take_released(&mut self) -> Vec<PacketId> {
         self.log.as_mut().map(|log| std::mem::take(&mut log.released)).unwrap_or_default()
     }
 
-    /// Whether a log has messages of this client.
+    /// Whether a log stores messages for this client.
     #[inline]
     pub(crate) fn has_log(&self) -> bool {
         self.log.is_some()
@@ -63,18 +65,18 @@ impl Outbound {
         self.log.as_mut().map(|log| std::mem::take(&mut log.progress)).unwrap_or_default()
     }
 
-    /// Whether a message would be queued, if it had to wait.
+    /// Whether the queue has room for a message that cannot be sent immediately.
     pub(crate) fn has_room_for(&self, delivery: &Delivery, config: &Config) -> bool {
         self.lane.queue.would_take(delivery, config)
     }
 
-    /// Whether [`Outbound::name`] has something to do of which the driver cannot know.
+    /// Whether [`Outbound::name`] has work to do that the driver cannot otherwise know about.
     #[inline]
     pub(crate) fn is_due(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.is_due)
     }
 
-    /// After messages have moved up.
+    /// Checks whether more messages need an identifier after the queue has advanced.
     #[inline]
     pub(super) fn check_names(&mut self) {
         if self.has_log()
@@ -85,7 +87,8 @@ impl Outbound {
         }
     }
 
-    /// Reserves packet identifiers for the next messages of QoS 2 that the log stores. It is to know them before they are used.
+    /// Reserves packet identifiers for the next stored QoS 2 messages. The log must record them before they
+    /// are used.
     pub(crate) fn name(&mut self) -> Vec<(PacketId, u64)> {
         let mut named = Vec::new();
         while let Some((position, name)) = self.lane.queue.nameless(self.window.ahead_max())
@@ -96,7 +99,8 @@ impl Outbound {
         }
         if let Some(log) = &mut self.log {
             log.is_due = false;
-            // The log replaces what it has by an identifier. To hear afterwards that this was over would end the new exchange.
+            // The log overwrites its entry for a reused identifier. Reporting the old exchange as completed
+            // afterwards would end the new one.
             log.progress
                 .completed
                 .retain(|completed| named.iter().all(|(packet_id, _)| packet_id != completed));
@@ -104,30 +108,30 @@ impl Outbound {
         named
     }
 
-    /// The log knows a reserved identifier.
+    /// Notes that the log has recorded a reserved identifier.
     pub(crate) fn know(&mut self, packet_id: PacketId) {
         if self.window.know(packet_id) {
             self.log().progress.completed.push(packet_id);
         }
     }
 
-    /// PUBREC came for a message that the log stores.
+    /// Handles PUBREC for a stored message.
     pub(super) fn await_receipt(&mut self, packet_id: PacketId) {
         self.window.await_receipt(packet_id);
         self.log().received.push(packet_id);
     }
 
-    /// The identifiers for which PUBREC came, and of which the log does not know that.
+    /// Takes the identifiers whose PUBREC has not been reported to the log yet.
     pub(crate) fn take_received(&mut self) -> Vec<PacketId> {
         self.log.as_mut().map(|log| std::mem::take(&mut log.received)).unwrap_or_default()
     }
 
-    /// On which stream a packet was sent.
+    /// Returns the stream on which a packet was sent.
     pub(crate) fn stream_of(&self, packet_id: PacketId) -> StreamId {
         self.window.stream(packet_id)
     }
 
-    /// The log knows that PUBREC came: PUBREL follows.
+    /// Sends PUBREL after the log has recorded the PUBREC.
     pub(crate) fn release(&mut self, packet_id: PacketId) -> Result<(), Error> {
         if self.window.awaited(packet_id) != Some(Awaited::Receipt) {
             return Ok(());
@@ -138,7 +142,7 @@ impl Outbound {
         self.answer(&Packet::PubRel(Ack::new(packet_id, ReasonCode::Success)))
     }
 
-    /// Ends the flight of a packet. False: nothing of that identifier waits for `awaited`.
+    /// Ends an in-flight exchange. Returns false if no packet with this identifier is waiting for `awaited`.
     pub(super) fn end(&mut self, packet_id: PacketId, awaited: Awaited) -> bool {
         let position = self.window.position(packet_id);
         let is_over = self.window.acknowledge(packet_id, awaited);
@@ -151,7 +155,7 @@ impl Outbound {
         is_over
     }
 
-    /// Nothing more comes of a message, whether it was sent or not.
+    /// Marks a stored message as finished, whether or not it was sent.
     #[inline]
     pub(super) fn finish(&mut self, delivery: &Delivery) {
         if let Some(position) = delivery.position() {
@@ -159,14 +163,15 @@ impl Outbound {
         }
     }
 
-    /// Nothing is sent by a reserved identifier.
+    /// Releases a reserved identifier that will not be used.
     pub(super) fn give_back(&mut self, packet_id: PacketId) {
         if self.window.cancel(packet_id) {
             self.log().progress.completed.push(packet_id);
         }
     }
 
-    /// The connection ends: messages that were not sent ask for an identifier anew on the next one.
+    /// Releases all reserved identifiers when the connection ends. Unsent messages get new ones on the next
+    /// connection.
     pub(super) fn give_back_all(&mut self) {
         let names = self.lane.queue.take_names();
         if !names.is_empty() {

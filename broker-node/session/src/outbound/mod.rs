@@ -1,4 +1,5 @@
-//! Everything that goes to the client: answers at once, messages as window and write buffer allow.
+//! Output to the client. Responses are written immediately, and messages as the send window and the write
+//! buffer allow.
 
 mod aliases;
 mod lane;
@@ -21,35 +22,34 @@ pub use log::Progress;
 pub(crate) use queue::{Offered, Queue};
 use window::{Awaited, Window};
 
-/// What a client did not get, because of a limit or because it is slow.
+/// Counts of drops, pauses and rejections caused by a limit or a slow client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// QoS 0 messages dropped because the queue was full.
     pub dropped_queue_full: u64,
-    /// Messages whose expiry interval ran out while they waited.
+    /// Messages that expired before they could be sent.
     pub dropped_expired: u64,
-    /// Messages larger than the client's Maximum Packet Size ([MQTT-3.1.2-25]), or than any packet can be.
+    /// Messages larger than the client's Maximum Packet Size ([MQTT-3.1.2-25]), or than the protocol allows.
     pub dropped_too_large: u64,
-    /// Times that reading paused because the client published faster than it may.
+    /// The number of times that reading paused because the client exceeded its publish rate.
     pub paused: u64,
-    /// Filters refused because the session has too many, or because they have too many levels.
+    /// Filters rejected because the session has too many, or because they have too many levels.
     pub filters_refused: u64,
 }
 
 #[derive(Debug)]
 pub(crate) struct Outbound {
-    /// Of the stream that is in view: the control stream, unless [`Outbound::swap`] put another there.
+    /// The state of the current stream: the control stream, unless [`Outbound::swap`] has replaced it.
     lane: Lane,
     version: Version,
     /// The client's Maximum Packet Size.
     packet_size_max: u32,
     window: Window,
-    /// Whether the window outlives the connection.
+    /// Whether in-flight messages outlive the connection.
     keeps: bool,
     counters: Counters,
-    /// Present where a log keeps the session, and from the first message on that one stores.
+    /// Present if a log stores the session, or from the first stored message on.
     log: Option<Box<Log>>,
-    /// By which the client calls topics.
     pub(crate) topic_maps: TopicMaps,
 }
 
@@ -69,14 +69,14 @@ impl Default for Outbound {
 }
 
 impl Outbound {
-    /// Sets what CONNECT said about the answers that the client can take.
+    /// Sets the protocol version and Maximum Packet Size from CONNECT.
     pub(crate) fn open(&mut self, version: Version, packet_size_max: u32) {
         self.version = version;
         self.packet_size_max = packet_size_max;
     }
 
-    /// Lets messages through, with so many in flight and so many topic aliases, and goes on where another connection of
-    /// the session ended. With `keeps` they outlive this one.
+    /// Enables deliveries with the given window size and number of topic aliases, and resumes the in-flight
+    /// and queued messages of an earlier connection. With `keeps`, messages also outlive this connection.
     pub(crate) fn admit(
         &mut self,
         in_flight: Vec<InFlight>,
@@ -94,40 +94,41 @@ impl Outbound {
         self.keeps = keeps;
     }
 
-    /// What the next connection of the session goes on with. Only the control stream is left.
+    /// Takes the in-flight and queued messages for the session's next connection. All data streams must
+    /// already be closed.
     pub(crate) fn take(&mut self) -> (Vec<InFlight>, Queue) {
         self.lane.queue.drop_at_most_once();
         self.give_back_all();
         (std::mem::take(&mut self.window).into_in_flight(), std::mem::take(&mut self.lane.queue))
     }
 
-    /// The stream that is in view.
+    /// Returns the current stream.
     pub(crate) fn stream(&self) -> StreamId {
         self.lane.stream
     }
 
-    /// There are several streams from now on.
+    /// Prepares the window to be shared by several streams.
     pub(crate) fn share(&mut self) {
         self.window.share();
     }
 
-    /// Puts another stream into view.
+    /// Swaps the current stream with `lane`.
     pub(crate) fn swap(&mut self, lane: &mut Lane) {
         std::mem::swap(&mut self.lane, lane);
-        // Each lane that is out of view holds its own account.
+        // Each lane that is not current holds its own in-flight count.
         self.window.swap(&mut self.lane.flight);
         std::mem::swap(&mut self.lane.flight, &mut lane.flight);
     }
 
-    /// A data stream is closed: the one in view, the control stream, takes over what was sent on it without acknowledgement,
-    /// and what waited for it. Comes back: what stands in its buffer.
+    /// Moves the in-flight and queued messages of a closed data stream to the control stream, which must be
+    /// current. Returns the closed stream's write buffer.
     pub(crate) fn take_over(&mut self, closed: Lane) -> BytesMut {
         self.window.hand_over(closed.stream);
         self.lane.queue.append(closed.queue);
         closed.buffer
     }
 
-    /// What was taken over keeps to the limits of the queue.
+    /// Enforces the queue limits after messages have been moved from a closed stream.
     pub(crate) fn check_queue(&mut self, config: &Config) -> Result<(), Error> {
         self.counters.dropped_queue_full += self.lane.queue.shorten(config);
         if self.lane.queue.exceeds(config) {
@@ -141,18 +142,18 @@ impl Outbound {
         &mut self.lane.buffer
     }
 
-    /// Whether a packet of this type is the first that has not left.
+    /// Whether the first unsent packet has this type.
     pub(crate) fn begins_with(&self, kind: PacketType) -> bool {
         self.lane.buffer.first().is_some_and(|&first| PacketType::of(first) == Some(kind))
     }
 
-    /// Puts bytes before those that stand in the buffer.
+    /// Prepends bytes to the write buffer.
     pub(crate) fn put_back(&mut self, mut bytes: BytesMut) {
         bytes.extend_from_slice(&self.lane.buffer);
         self.lane.buffer = bytes;
     }
 
-    /// Takes out what waits and is not to be sent any more.
+    /// Removes and returns the queued messages that `may_have` rejects.
     pub(crate) fn withdraw(&mut self, may_have: &dyn Fn(&Delivery) -> bool) -> Vec<Delivery> {
         if self.lane.queue.len() == 0 {
             return Vec::new();
@@ -167,12 +168,12 @@ impl Outbound {
         taken
     }
 
-    /// Reading pauses because of a limit.
+    /// Counts a pause in reading caused by a rate limit.
     pub(crate) fn count_pause(&mut self) {
         self.counters.paused += 1;
     }
 
-    /// A filter was refused because of a limit.
+    /// Counts a filter rejected because of a limit.
     pub(crate) fn count_refused_filter(&mut self) {
         self.counters.filters_refused += 1;
     }
@@ -182,13 +183,13 @@ impl Outbound {
         std::mem::take(&mut self.counters)
     }
 
-    /// Whether the client leaves few enough answers unread to be given more.
+    /// Whether the backlog of unread responses is small enough to add more.
     #[inline]
     pub(crate) fn has_room_for_answers(&self, config: &Config) -> bool {
         self.lane.buffer.is_empty() || self.lane.answer_bytes < config.write_bytes_high
     }
 
-    /// Nothing waits, and there is room for more.
+    /// Whether nothing is waiting to be sent or retransmitted, and the write buffer has room.
     #[inline]
     pub(crate) fn is_flowing(&self, config: &Config) -> bool {
         self.lane.queue.len() == 0
@@ -196,7 +197,7 @@ impl Outbound {
             && self.lane.buffer.len() < config.write_bytes_high
     }
 
-    /// Appends an answer or a closing word. Nothing is left behind by an error.
+    /// Appends a response or a final packet. On error, the buffer is unchanged.
     pub(crate) fn answer(&mut self, packet: &Packet) -> Result<(), Error> {
         let start = self.lane.buffer.len();
         if start == 0 {
@@ -215,11 +216,11 @@ impl Outbound {
         Ok(())
     }
 
-    /// Writes a message if nothing is in its way, else queues it.
+    /// Writes a message immediately if possible, and otherwise queues it.
     #[inline]
     pub(crate) fn deliver(&mut self, now: Tick, delivery: &Delivery, config: &Config) -> Result<(), Error> {
         if delivery.qos() == QoS::AtMostOnce {
-            // The log is done with it, whatever comes of it here.
+            // The log can discard a QoS 0 message, whether or not it is sent.
             self.finish(delivery);
         }
         let waits = self.lane.buffer.len() >= config.write_bytes_high
@@ -231,7 +232,7 @@ impl Outbound {
             return Ok(());
         }
         if delivery.position().is_some() {
-            // From now on it is asked and told.
+            // Start tracking updates for the log.
             self.log();
         }
         match self.lane.queue.offer(delivery.waiting(), config) {
@@ -244,7 +245,7 @@ impl Outbound {
         Ok(())
     }
 
-    /// Moves what an earlier connection sent, and then queued messages, into the buffer while there is room.
+    /// Fills the write buffer while it has room, first with retransmissions and then with queued messages.
     #[inline]
     pub(crate) fn fill(&mut self, now: Tick, config: &Config) {
         while self.lane.buffer.len() < config.write_bytes_high {
@@ -260,13 +261,13 @@ impl Outbound {
         self.check_names();
     }
 
-    /// A PUBACK came: the window opens.
+    /// Handles PUBACK, which frees a slot in the window.
     pub(crate) fn acknowledge(&mut self, packet_id: PacketId) -> Result<(), Error> {
         self.land(packet_id, Awaited::PubAck, PacketType::PubAck)
     }
 
-    /// A PUBREC came. PUBREL follows ([MQTT-4.3.3-4]), unless the client refused the message; where a log stores it, once the
-    /// log knows.
+    /// Handles PUBREC, and sends PUBREL ([MQTT-4.3.3-4]) unless the client rejected the message. For a stored
+    /// message, PUBREL is deferred until the log has recorded the PUBREC.
     pub(crate) fn received(&mut self, ack: &Ack) -> Result<(), Error> {
         let packet_id = ack.packet_id;
         let awaited = self.window.awaited(packet_id);
@@ -296,14 +297,15 @@ impl Outbound {
         self.answer(&Packet::PubRel(Ack::new(packet_id, reason)))
     }
 
-    /// A PUBCOMP came: the window opens.
+    /// Handles PUBCOMP, which frees a slot in the window.
     pub(crate) fn complete(&mut self, packet_id: PacketId) -> Result<(), Error> {
         let awaited = self.window.awaited(packet_id).filter(|awaited| *awaited == Awaited::Completion);
         self.land(packet_id, awaited.unwrap_or(Awaited::PubComp), PacketType::PubComp)
     }
 
-    /// Ends a flight. With nothing in flight by that identifier the packet may be repeated, which does no harm; with something
-    /// else awaited it is none that a receiver could have sent (4.3).
+    /// Ends an in-flight exchange. An acknowledgement for an identifier that is not in flight may be a
+    /// harmless duplicate. One of the wrong type is an error, because no conforming receiver could have sent
+    /// it (4.3).
     fn land(&mut self, packet_id: PacketId, awaited: Awaited, came: PacketType) -> Result<(), Error> {
         if !self.end(packet_id, awaited) && self.window.awaited(packet_id).is_some() {
             return Err(Error::Unexpected(came));
@@ -311,12 +313,13 @@ impl Outbound {
         Ok(())
     }
 
-    /// Drops what stands in the buffer.
+    /// Clears the write buffer.
     pub(crate) fn discard(&mut self) {
         self.lane.buffer.clear();
     }
 
-    /// Appends one PUBLISH, by the identifier that was reserved for it, if one was. The caller has seen that the window is open.
+    /// Appends one PUBLISH, using its reserved identifier if it has one. The caller has checked that the
+    /// window is open.
     fn send(&mut self, now: Tick, delivery: &Delivery, reserved: Option<PacketId>) {
         if !self.try_send(now, delivery, reserved) && delivery.qos() > QoS::AtMostOnce {
             self.finish(delivery);
@@ -326,7 +329,7 @@ impl Outbound {
         }
     }
 
-    /// False: it can't be sent to this client, or not any more.
+    /// Returns false if the message has expired or is too large for this client.
     fn try_send(&mut self, now: Tick, delivery: &Delivery, reserved: Option<PacketId>) -> bool {
         let expiry_s = match delivery.message().age(now) {
             Age::Fresh => None,
@@ -361,17 +364,17 @@ impl Outbound {
         true
     }
 
-    /// Whether a message is needed once more after it was sent.
+    /// Whether a message must be kept after it is sent.
     #[inline]
     fn is_kept(&self, delivery: &Delivery) -> bool {
         self.keeps || delivery.group().is_some() || self.lane.is_data() || delivery.position().is_some()
     }
 
-    /// Appends a PUBLISH with DUP, or a PUBREL, that an earlier connection sent. A message whose expiry interval ran out goes
-    /// too: its delivery has begun.
+    /// Retransmits a PUBLISH (with DUP) or a PUBREL from an earlier connection. An expired message is also
+    /// sent, because its delivery has already started.
     fn send_again(&mut self, now: Tick, packet_id: PacketId, delivery: Option<Delivery>) {
         let Some(delivery) = delivery else {
-            // To a client that takes no packet of this size nothing more can be said about the message.
+            // If even PUBREL exceeds the client's Maximum Packet Size, nothing more can be done.
             let _ = self.answer(&Packet::PubRel(Ack::new(packet_id, ReasonCode::Success)));
             return;
         };
@@ -389,7 +392,7 @@ impl Outbound {
         }
     }
 
-    /// False when the packet is larger than the client takes; nothing of it is in the buffer then.
+    /// Returns false if the packet is too large for the client. The buffer is then unchanged.
     fn write(
         &mut self,
         encoded: &EncodedPublish,
@@ -415,7 +418,7 @@ impl Outbound {
         true
     }
 
-    /// False when the packet is larger than the client takes; it may be in the buffer then.
+    /// Returns false if the packet is too large for the client. It may then still be in the buffer.
     #[inline]
     fn append(
         &mut self,

@@ -1,4 +1,4 @@
-//! Messages that wait until they may be sent.
+//! The queue of outgoing messages.
 
 use std::collections::VecDeque;
 
@@ -6,19 +6,19 @@ use revoq_mqtt::{PacketId, QoS};
 
 use crate::{Config, Delivery, Tick};
 
-/// A queue keeps this capacity when it has run empty; what is beyond goes back to the allocator.
+/// The capacity to which a queue shrinks when it is empty.
 const CAPACITY_KEPT: usize = 32;
 
-/// Messages that wait for the window or for room in the write buffer.
+/// Messages that are waiting for the send window or for room in the write buffer.
 ///
-/// QoS 0 waits apart from QoS 1: a shut window must not hold it up, and it is what is dropped first. The sequence
-/// number restores the order between the two when only the write buffer was in the way.
+/// QoS 0 is queued separately from QoS 1, because a full window must not block it and it is dropped first.
+/// Sequence numbers restore the order between the two when only the write buffer was full.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     at_most_once: VecDeque<Queued>,
     at_least_once: VecDeque<Queued>,
-    /// QoS 2, from the first message on that a log stores. Such a message waits for an answer of the log, and QoS 1 must not
-    /// wait with it.
+    /// A separate QoS 2 queue, created for the first stored QoS 2 message. Such a message waits for a
+    /// response from the log, and must not block QoS 1.
     exactly_once: Option<Box<ExactlyOnce>>,
     bytes: usize,
     next: u64,
@@ -27,7 +27,7 @@ pub(crate) struct Queue {
 #[derive(Debug, Default)]
 struct ExactlyOnce {
     waiting: VecDeque<Named>,
-    /// So many of them, from the front on, have an identifier or need none.
+    /// The number of messages at the front that have an identifier or need none.
     named: usize,
 }
 
@@ -44,14 +44,14 @@ struct Queued {
     delivery: Delivery,
 }
 
-/// What became of an offered message.
+/// The result of offering a message to the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Offered {
-    /// It is queued, at the cost of so many older QoS 0 messages.
+    /// The message was queued, after `dropped` older QoS 0 messages were evicted.
     Queued { dropped: u64 },
-    /// It was QoS 0 and there was no room.
+    /// There was no room for a QoS 0 message.
     Dropped,
-    /// It was of another QoS and there was no room.
+    /// There was no room for a QoS 1 or 2 message.
     Full,
 }
 
@@ -61,23 +61,23 @@ impl Queue {
         self.at_most_once.len() + self.guaranteed()
     }
 
-    /// Messages above QoS 0.
+    /// The number of QoS 1 and 2 messages.
     #[inline]
     fn guaranteed(&self) -> usize {
         self.at_least_once.len() + self.exactly_once.as_ref().map_or(0, |queue| queue.waiting.len())
     }
 
-    /// Bytes of topics, properties and payloads.
+    /// The total size of the topics, properties and payloads, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// QoS 0 ends with the connection.
+    /// Drops all QoS 0 messages, which do not outlive the connection.
     pub(crate) fn drop_at_most_once(&mut self) {
         while self.drop_oldest() {}
     }
 
-    /// Drops what must not be sent any more ([MQTT-3.3.2-5]); how many.
+    /// Drops expired messages ([MQTT-3.3.2-5]), and returns their number.
     pub(crate) fn drop_expired(&mut self, now: Tick) -> usize {
         let before = self.guaranteed();
         let bytes = &mut self.bytes;
@@ -104,7 +104,7 @@ impl Queue {
         }
     }
 
-    /// Whether a message above QoS 0 would be taken. QoS 0 makes room for it.
+    /// Whether a QoS 1 or 2 message would be accepted, evicting QoS 0 messages if necessary.
     pub(crate) fn would_take(&self, delivery: &Delivery, config: &Config) -> bool {
         let size = delivery.message().size();
         if self.guaranteed() == 0 || self.has_room(size, config) {
@@ -131,7 +131,8 @@ impl Queue {
         Offered::Queued { dropped }
     }
 
-    /// Takes out what is not to be sent any more, in order, and the identifiers that were reserved for it.
+    /// Removes the messages that `may_have` rejects, and returns them in order with their reserved
+    /// identifiers.
     pub(crate) fn withdraw(
         &mut self,
         may_have: &dyn Fn(&Delivery) -> bool,
@@ -149,20 +150,20 @@ impl Queue {
         (taken, packet_ids)
     }
 
-    /// Takes on what waits elsewhere, behind what waits here and whatever the limits say.
+    /// Appends the messages of another queue, ignoring the limits.
     pub(crate) fn append(&mut self, mut other: Queue) {
         while let Some((delivery, packet_id)) = other.pop_any() {
             self.push(delivery, packet_id);
         }
     }
 
-    /// What waits, in order.
+    /// Returns the queued messages in order.
     pub(crate) fn into_deliveries(mut self) -> impl Iterator<Item = Delivery> {
         std::iter::from_fn(move || self.pop_any().map(|(delivery, _)| delivery))
     }
 
-    /// The first of these so many messages of QoS 2 that needs a packet identifier before its turn comes: where it stands in
-    /// the log, and the place for the identifier.
+    /// Finds the first QoS 2 message among the first `ahead` that still needs a reserved packet identifier.
+    /// Returns its log position and the slot for the identifier.
     pub(crate) fn nameless(&mut self, ahead: usize) -> Option<(u64, &mut Option<PacketId>)> {
         let ExactlyOnce { waiting, named } = &mut **self.exactly_once.as_mut()?;
         let is_nameless =
@@ -174,12 +175,12 @@ impl Queue {
         Some((entry.queued.delivery.position()?, &mut entry.packet_id))
     }
 
-    /// Whether messages of QoS 2 wait here that a log stores.
+    /// Whether a stored QoS 2 message has been queued.
     pub(crate) fn is_stored(&self) -> bool {
         self.exactly_once.is_some()
     }
 
-    /// Takes back the packet identifiers that were reserved.
+    /// Removes and returns the reserved packet identifiers.
     pub(crate) fn take_names(&mut self) -> Vec<PacketId> {
         let Some(queue) = &mut self.exactly_once else { return Vec::new() };
         queue.named = 0;
@@ -200,7 +201,7 @@ impl Queue {
         }
     }
 
-    /// Drops QoS 0 as far as the limits ask for it; how many.
+    /// Drops as many QoS 0 messages as the limits require, and returns their number.
     pub(crate) fn shorten(&mut self, config: &Config) -> u64 {
         let mut dropped = 0;
         while self.exceeds(config) && self.drop_oldest() {
@@ -209,13 +210,14 @@ impl Queue {
         dropped
     }
 
-    /// Whether more waits than may; one message always may.
+    /// Whether the queue exceeds its limits. A single message is always allowed.
     pub(crate) fn exceeds(&self, config: &Config) -> bool {
         self.len() > 1 && (self.len() > config.queue_max || self.bytes > config.queue_bytes_max)
     }
 
-    /// The oldest message that may be sent now, and the packet identifier that was reserved for it. The log `knows` some of
-    /// these; without that a message that needs one stays, and those of QoS 2 behind it.
+    /// Removes the oldest message that may be sent now, and returns it with its reserved packet identifier.
+    /// `knows` reports whether the log has recorded an identifier. Until it has, a stored QoS 2 message stays
+    /// queued and blocks the QoS 2 messages after it.
     #[inline]
     pub(crate) fn pop(
         &mut self,
@@ -259,7 +261,8 @@ impl Queue {
         Some((delivery, None))
     }
 
-    /// Room by both limits. One message is always taken, or one larger than the limit could never be sent.
+    /// Checks both limits. An empty queue accepts any message, or one larger than the limit could never be
+    /// sent.
     fn has_room(&self, size: usize, config: &Config) -> bool {
         self.len() == 0
             || (self.len() < config.queue_max && self.bytes.saturating_add(size) <= config.queue_bytes_max)
@@ -274,7 +277,7 @@ impl Queue {
     }
 }
 
-/// Whatever the limits say.
+/// Ignores the queue limits.
 impl Extend<Delivery> for Queue {
     fn extend<T: IntoIterator<Item = Delivery>>(&mut self, deliveries: T) {
         for delivery in deliveries {

@@ -1,4 +1,4 @@
-//! Packet identifiers of what was sent to the client and is not acknowledged by it.
+//! The send window: the packet identifiers of messages in flight to the client.
 
 use std::collections::VecDeque;
 
@@ -7,19 +7,21 @@ use revoq_mqtt::{PacketId, QoS};
 
 use crate::{Delivery, StreamId};
 
-/// Packets in flight on each stream once there are several: together they find identifiers, 65,535 for 33 streams.
+/// The maximum number of packets in flight per stream once there are several, so that 33 streams fit in
+/// 65,535 identifiers.
 const SHARED_SIZE_MAX: u16 = 1_985;
 
-/// So many identifiers are free before one of them is used again.
+/// The number of identifiers that must be free before one is reused.
 const RESTING: usize = 8;
 
-/// Identifiers that are reserved at a time: enough to send 9,000 messages a second where the log takes 7 ms to answer.
+/// The maximum number of identifiers reserved at a time. This allows 9,000 messages per second at a log
+/// latency of 7 ms.
 const AHEAD_MAX: u16 = 64;
 
-/// What a packet identifier waits for.
+/// The event that a packet identifier is waiting for.
 ///
-/// With QoS 2 a message that a log stores passes through `Name`, `Turn`, `PubRec`, `Receipt` and `Completion`, any other
-/// through `PubRec` and `PubComp`.
+/// A stored QoS 2 message passes through `Name`, `Turn`, `PubRec`, `Receipt` and `Completion`. Any other
+/// QoS 2 message passes through `PubRec` and `PubComp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaited {
     /// A QoS 1 PUBLISH was sent.
@@ -28,16 +30,16 @@ pub(crate) enum Awaited {
     PubRec,
     /// PUBREL was sent.
     PubComp,
-    /// The same, and the log, if there is one, is to be told when PUBCOMP comes.
+    /// PUBREL was sent, and PUBCOMP must be reported to the log, if there is one.
     Completion,
-    /// PUBREC came. PUBREL leaves once the log knows.
+    /// PUBREC has arrived. PUBREL is sent once the log has recorded it.
     Receipt,
-    /// The identifier is reserved. PUBLISH leaves once the log knows ...
+    /// The identifier is reserved. PUBLISH cannot be sent until the log has recorded it.
     Name,
-    /// ... and its turn has come.
+    /// The log has recorded the identifier. PUBLISH is sent in queue order.
     Turn,
-    /// The message was withdrawn before the log answered. The identifier is free when it does: the answer would otherwise be
-    /// taken for that about another message.
+    /// The message was withdrawn before the log responded. The identifier stays reserved until the response
+    /// arrives, which could otherwise be attributed to another message.
     Nothing,
 }
 
@@ -48,7 +50,7 @@ impl Awaited {
         !matches!(self, Awaited::Name | Awaited::Turn | Awaited::Nothing)
     }
 
-    /// What answers a PUBLISH.
+    /// Returns the acknowledgement that a PUBLISH at this QoS requires.
     #[inline]
     pub(super) fn after(qos: QoS) -> Option<Awaited> {
         match qos {
@@ -59,30 +61,32 @@ impl Awaited {
     }
 }
 
-/// The send quota of MQTT 5.0 section 4.9 and the packet identifiers that it hands out.
+/// The send quota of MQTT 5.0 section 4.9, and the allocator of packet identifiers.
 ///
-/// Identifier n lives in slot n - 1. A freed one is reused last, and not before others are free too, so that a late or
-/// repeated acknowledgement seldom meets a new packet; sending and acknowledging take constant time in any order. A window of
-/// a session that outlives its connection keeps what it sent, for the next connection.
+/// Identifier n uses slot n - 1. Freed identifiers are reused oldest first, and only once several are free,
+/// so that a late or duplicate acknowledgement rarely matches a new packet. Sending and acknowledging take
+/// constant time in any order. In a persistent session, the window keeps in-flight messages for the next
+/// connection.
 ///
-/// Streams share the identifiers, so that one can take over what another sent. Each has a quota of its own, and what was sent
-/// on one is acknowledged there alone: all methods speak of the stream that [`Window::swap`] put into view.
+/// Streams share the identifiers, so that one stream can take over the in-flight messages of another. Each
+/// stream has its own quota, and a packet can be acknowledged only on the stream that sent it. All methods
+/// operate on the current stream, which [`Window::swap`] selects.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     slots: Vec<Option<Awaited>>,
     free: VecDeque<PacketId>,
     size_max: u16,
-    /// Beside `slots`; empty where nothing is kept.
+    /// Indexed like `slots`. Empty if nothing is kept.
     kept: Vec<Option<Kept>>,
-    /// What an earlier connection sent and this one did not yet, in order.
+    /// Packets from an earlier connection that have not been retransmitted yet, in order.
     unsent: VecDeque<PacketId>,
     next: u64,
-    /// Beside `slots`: on which stream each was sent. Empty as long as there is one alone.
+    /// The stream on which each packet was sent, indexed like `slots`. Empty while there is only one stream.
     streams: Vec<StreamId>,
     flight: Flight,
 }
 
-/// What is in flight on one stream.
+/// The number of packets in flight on one stream.
 #[derive(Debug, Default)]
 pub(crate) struct Flight {
     stream: StreamId,
@@ -95,17 +99,18 @@ impl Flight {
     }
 }
 
-/// What is sent again on the next connection.
+/// A packet to retransmit on the next connection.
 #[derive(Debug)]
 struct Kept {
     /// The order of PUBLISH and PUBREL packets ([MQTT-4.6.0-1], [MQTT-4.6.0-4]).
     sequence: u64,
-    /// None once the client has it.
+    /// `None` once the client has received the message.
     delivery: Option<Delivery>,
 }
 
 impl Window {
-    /// For a new connection: what an earlier one left in flight is to be sent again, in order ([MQTT-4.4.0-1]).
+    /// Creates the window for a new connection. The packets in `in_flight` are retransmitted in order
+    /// ([MQTT-4.4.0-1]).
     pub(crate) fn new(size_max: u16, in_flight: Vec<InFlight>) -> Window {
         let mut window = Window { size_max, ..Window::default() };
         let used = in_flight.iter().map(|exchange| slot(exchange.packet_id) + 1).max().unwrap_or(0);
@@ -113,10 +118,11 @@ impl Window {
         for InFlight { packet_id, stage } in in_flight {
             let (awaited, delivery) = match stage {
                 Stage::Published(delivery) => (Awaited::after(delivery.qos()), Some(delivery)),
-                // Whether a log knows of it isn't told here. Without one nobody hears when PUBCOMP comes.
+                // The stage does not say whether a log tracks this exchange. Without a log, PUBCOMP is not
+                // reported.
                 Stage::Released => (Some(Awaited::Completion), None),
             };
-            // Only the first exchange of an identifier is one, and none begins with QoS 0.
+            // Ignore duplicate identifiers, and QoS 0 messages, which have no exchange.
             if awaited.is_some() && window.slots[slot(packet_id)].is_none() {
                 window.slots[slot(packet_id)] = awaited;
                 window.keep(packet_id, delivery);
@@ -128,7 +134,7 @@ impl Window {
         window
     }
 
-    /// What the next connection sends again, in order: all that is kept.
+    /// Returns all kept packets in order, for the next connection to retransmit.
     pub(crate) fn into_in_flight(self) -> Vec<InFlight> {
         let kept = self.kept.into_iter().enumerate().filter_map(|(at, kept)| Some((identifier(at)?, kept?)));
         let mut kept: Vec<(PacketId, Kept)> = kept.collect();
@@ -139,23 +145,23 @@ impl Window {
             .collect()
     }
 
-    /// There are several streams from now on.
+    /// Limits the window size so that several streams can share the identifiers.
     pub(crate) fn share(&mut self) {
         self.size_max = self.size_max.min(SHARED_SIZE_MAX);
     }
 
-    /// Puts another stream into view.
+    /// Swaps the current stream with `flight`.
     pub(crate) fn swap(&mut self, flight: &mut Flight) {
         std::mem::swap(&mut self.flight, flight);
     }
 
-    /// A stream is closed: what was sent on it and is kept is to be sent again, on the control stream, in order.
+    /// Schedules the kept packets of a closed stream for retransmission on the control stream, in order.
     pub(crate) fn hand_over(&mut self, closed: StreamId) {
         let mut unsent: Vec<(u64, PacketId)> = Vec::new();
         for (at, stream) in self.streams.iter_mut().enumerate().filter(|(_, stream)| **stream == closed) {
             *stream = StreamId::CONTROL;
             if self.slots[at] == Some(Awaited::Receipt) {
-                // PUBREL is the next packet, and goes there.
+                // The next packet is PUBREL, which is sent on the control stream.
                 self.flight.packets += 1;
             } else if let Some(Some(kept)) = self.kept.get(at) {
                 unsent.push((kept.sequence, identifier(at).expect("it has one")));
@@ -165,19 +171,19 @@ impl Window {
         self.unsent.extend(unsent.into_iter().map(|(_, packet_id)| packet_id));
     }
 
-    /// Whether everything that an earlier connection or stream sent has been sent again: before that the control stream
-    /// takes nothing new.
+    /// Whether all packets from an earlier connection or stream have been retransmitted. Until then, the
+    /// control stream sends no new messages.
     pub(crate) fn is_resent(&self) -> bool {
         self.unsent.is_empty() || self.flight.stream != StreamId::CONTROL
     }
 
-    /// Packets that were sent on this connection and stream, and that are not acknowledged.
+    /// The number of unacknowledged packets sent on this connection and stream.
     #[cfg(test)]
     pub(crate) fn in_flight(&self) -> usize {
         self.flight.packets
     }
 
-    /// Whether a message may be sent that was not sent before.
+    /// Whether a new message may be sent.
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
         self.is_resent() && self.has_quota() && self.has_identifier()
@@ -188,7 +194,8 @@ impl Window {
         !self.free.is_empty() || self.slots.len() < usize::from(u16::MAX)
     }
 
-    /// Messages for which identifiers are reserved at a time. Each is a part of what the log keeps for the session.
+    /// The number of messages for which identifiers are reserved at a time. Each adds to the session's state
+    /// in the log.
     pub(crate) fn ahead_max(&self) -> usize {
         usize::from(self.size_max.min(AHEAD_MAX))
     }
@@ -202,7 +209,8 @@ impl Window {
         self.streams.get(slot).copied().unwrap_or_default() == self.flight.stream
     }
 
-    /// A fresh identifier for a packet that waits for `awaited`; `None` while the window is shut.
+    /// Allocates an identifier for a packet that will wait for `awaited`. Returns `None` while the window is
+    /// closed.
     #[inline]
     pub(crate) fn send(&mut self, awaited: Awaited) -> Option<PacketId> {
         if !self.is_open() {
@@ -213,7 +221,8 @@ impl Window {
         Some(packet_id)
     }
 
-    /// An identifier for a message that is sent later, and needs room in the window only then. `None`: all are taken.
+    /// Reserves an identifier for a message that is sent later, and uses no quota until then. Returns `None`
+    /// if all identifiers are in use.
     pub(crate) fn reserve(&mut self) -> Option<PacketId> {
         self.take(Awaited::Name)
     }
@@ -229,7 +238,8 @@ impl Window {
         Some(freed)
     }
 
-    /// The log knows a reserved identifier. True: nobody needs it any more, and it is free.
+    /// Notes that the log has recorded a reserved identifier. Returns true if it was no longer needed and has
+    /// been freed.
     pub(crate) fn know(&mut self, packet_id: PacketId) -> bool {
         match self.slots.get_mut(slot(packet_id)) {
             Some(awaited @ Some(Awaited::Name)) => *awaited = Some(Awaited::Turn),
@@ -242,12 +252,12 @@ impl Window {
         false
     }
 
-    /// Whether the log knows a reserved identifier.
+    /// Whether the log has recorded a reserved identifier.
     pub(crate) fn is_known(&self, packet_id: PacketId) -> bool {
         self.slots[slot(packet_id)] == Some(Awaited::Turn)
     }
 
-    /// A message is not sent by its reserved identifier. True: that is free.
+    /// Cancels the reservation of an identifier. Returns true if it was freed immediately.
     pub(crate) fn cancel(&mut self, packet_id: PacketId) -> bool {
         let is_known = self.is_known(packet_id);
         if is_known {
@@ -258,7 +268,7 @@ impl Window {
         is_known
     }
 
-    /// A QoS 2 PUBLISH leaves by its reserved identifier.
+    /// Marks a QoS 2 PUBLISH as sent with its reserved identifier.
     pub(crate) fn send_reserved(&mut self, packet_id: PacketId) {
         self.slots[slot(packet_id)] = Some(Awaited::PubRec);
         self.depart(packet_id);
@@ -278,7 +288,7 @@ impl Window {
         self.flight.packets += 1;
     }
 
-    /// Keeps what was sent by `packet_id` for the next connection: a PUBLISH, or without a message a PUBREL.
+    /// Keeps a sent packet for the next connection: a PUBLISH, or a PUBREL if `delivery` is `None`.
     pub(crate) fn keep(&mut self, packet_id: PacketId, delivery: Option<Delivery>) {
         if self.kept.len() < self.slots.len() {
             self.kept.resize_with(self.slots.len(), || None);
@@ -287,8 +297,8 @@ impl Window {
         self.next += 1;
     }
 
-    /// The next packet to be sent again, as far as the window is open: a PUBLISH, or without a message a PUBREL, which
-    /// needs no quota.
+    /// Returns the next packet to retransmit, if the quota allows. It is a PUBLISH or, without a delivery, a
+    /// PUBREL, which needs no quota.
     pub(crate) fn resend(&mut self) -> Option<(PacketId, Option<Delivery>)> {
         if self.is_resent() {
             return None;
@@ -303,7 +313,7 @@ impl Window {
         Some((packet_id, delivery))
     }
 
-    /// What is awaited for a packet that was sent.
+    /// Returns the event that a packet sent on the current stream is waiting for.
     #[inline]
     pub(crate) fn awaited(&self, packet_id: PacketId) -> Option<Awaited> {
         let slot = slot(packet_id);
@@ -311,24 +321,25 @@ impl Window {
         awaited.filter(|awaited| awaited.is_sent() && self.is_in_view(slot))
     }
 
-    /// Where the message that was sent by `packet_id` stands in a log, if one stores it.
+    /// Returns the log position of the message sent with `packet_id`, if it is stored.
     #[inline]
     pub(crate) fn position(&self, packet_id: PacketId) -> Option<u64> {
         self.kept.get(slot(packet_id))?.as_ref()?.delivery.as_ref()?.position()
     }
 
-    /// On which stream a packet was sent.
+    /// Returns the stream on which a packet was sent.
     pub(crate) fn stream(&self, packet_id: PacketId) -> StreamId {
         self.streams.get(slot(packet_id)).copied().unwrap_or_default()
     }
 
-    /// PUBREC came for a message that a log stores.
+    /// Records PUBREC for a stored message.
     pub(crate) fn await_receipt(&mut self, packet_id: PacketId) {
         self.slots[slot(packet_id)] = Some(Awaited::Receipt);
         self.flight.packets += usize::from(self.forget_unsent(packet_id));
     }
 
-    /// The client has a QoS 2 message: from now on PUBCOMP is awaited ([MQTT-4.3.3-4]). False when PUBREC was not, nor the log.
+    /// Records that the client has a QoS 2 message, and starts waiting for PUBCOMP ([MQTT-4.3.3-4]). Returns
+    /// false if the identifier was not waiting for PUBREC or for the log.
     pub(crate) fn received(&mut self, packet_id: PacketId) -> bool {
         let slot_of = slot(packet_id);
         let next = match self.awaited(packet_id) {
@@ -345,7 +356,7 @@ impl Window {
         true
     }
 
-    /// Ends the flight of `packet_id`; false when nothing of that identifier waits for `awaited`.
+    /// Ends the exchange for `packet_id`. Returns false if it is not waiting for `awaited`.
     #[inline]
     pub(crate) fn acknowledge(&mut self, packet_id: PacketId, awaited: Awaited) -> bool {
         let slot_of = slot(packet_id);
@@ -360,7 +371,8 @@ impl Window {
         true
     }
 
-    /// An acknowledgement of what an earlier connection or stream sent, before this one has sent it again. False: it was sent.
+    /// Cancels the retransmission of a packet from an earlier connection or stream that has just been
+    /// acknowledged. Returns false if it has already been sent.
     fn forget_unsent(&mut self, packet_id: PacketId) -> bool {
         let before = self.unsent.len();
         if before > 0 {

@@ -1,5 +1,5 @@
-//! Enhanced authentication (MQTT 5.0 section 4.12): the exchange before CONNACK, and that of a client which is let in
-//! and authenticates again. What is in the data is the driver's to say.
+//! Enhanced authentication (MQTT 5.0 section 4.12): the exchange before CONNACK, and re-authentication of a
+//! connected client. The driver interprets the authentication data.
 
 use bytes::Bytes;
 use revoq_mqtt::{Auth, Authentication, ClientId, Packet, PacketType, ReasonCode, Text, Version, decode};
@@ -9,26 +9,26 @@ use super::connected::Connected;
 use super::{Core, Session, State};
 use crate::{AuthenticationAnswer, AuthenticationRequest, Cause, ConnectRequest, Error, Output, Tick};
 
-/// Who is to speak.
+/// The side that takes the next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
     Client,
     Driver,
 }
 
-/// A client that authenticates, and is then decided about.
+/// The authentication exchange before a client is accepted or rejected.
 #[derive(Debug)]
 pub(super) struct Exchange {
     candidate: Candidate,
     request: Box<ConnectRequest>,
     method: Text,
     turn: Turn,
-    /// The same as of CONNECT.
+    /// The same deadline as for CONNECT.
     deadline: Tick,
 }
 
 impl Exchange {
-    /// CONNECT named a method that is served.
+    /// Starts the exchange for a CONNECT with a supported method.
     pub(super) fn begin(
         core: &mut Core,
         candidate: Candidate,
@@ -46,7 +46,7 @@ impl Exchange {
         self.deadline
     }
 
-    /// Whether the client's next packet can be used now.
+    /// Whether the client's next packet can be processed now.
     pub(super) fn wants_bytes(&self) -> bool {
         self.turn == Turn::Client
     }
@@ -70,7 +70,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Takes what the driver made of the client's last word.
+    /// Handles the driver's response to the client's last step.
     pub(super) fn answer(
         mut self: Box<Self>,
         core: &mut Core,
@@ -96,7 +96,7 @@ impl Exchange {
         }
     }
 
-    /// It ends on the way: the client is refused ([MQTT-4.12.0-4]), unless it went by itself.
+    /// Aborts the exchange, and rejects the client ([MQTT-4.12.0-4]) unless it has disconnected.
     pub(super) fn end(&self, core: &mut Core, cause: &Cause) {
         let (reason, text) = match cause {
             Cause::Cut(reason) => (*reason, None),
@@ -107,11 +107,11 @@ impl Exchange {
     }
 }
 
-/// Of a client that is let in and authenticated by a method.
+/// The state of a connected client that used enhanced authentication.
 #[derive(Debug)]
 pub(super) struct Authenticated {
     method: Text,
-    /// While it authenticates again: whose turn it is, and until when.
+    /// The turn and deadline of a re-authentication in progress.
     under_way: Option<(Turn, Tick)>,
 }
 
@@ -122,7 +122,7 @@ impl Authenticated {
 }
 
 impl Connected {
-    /// When a client that authenticates again must be done.
+    /// The deadline of a re-authentication in progress.
     pub(super) fn authentication_deadline(&self) -> Option<Tick> {
         let (_, deadline) = self.authenticated.as_ref()?.under_way?;
         Some(deadline)
@@ -137,7 +137,7 @@ impl Connected {
         }
     }
 
-    /// The client begins to authenticate again, or goes on with it (section 4.12.1). Everything else goes on meanwhile.
+    /// Starts or continues a re-authentication (section 4.12.1). Other traffic continues meanwhile.
     pub(super) fn handle_auth(&mut self, core: &mut Core, auth: &Auth) -> Result<(), Error> {
         let unexpected = Error::Unexpected(PacketType::Auth);
         let Some(known) = &mut self.authenticated else { return Err(unexpected) };
@@ -152,7 +152,7 @@ impl Connected {
         Ok(())
     }
 
-    /// Takes what the driver made of the client's last word.
+    /// Handles the driver's response to the client's last step.
     pub(super) fn authenticate(
         &mut self,
         core: &mut Core,
@@ -176,7 +176,7 @@ impl Connected {
 }
 
 impl Session {
-    /// Takes what is made of [`Output::Authenticate`].
+    /// Handles the driver's response to [`Output::Authenticate`].
     pub fn handle_authentication(&mut self, now: Tick, answer: AuthenticationAnswer) {
         if !matches!(self.state, State::Authenticating(_)) {
             return self.connected(now, |connected, core| connected.authenticate(core, answer));
@@ -193,7 +193,7 @@ impl Session {
 
 impl Core {
     fn ask(&mut self, client_id: Option<&ClientId>, method: &Text, data: Option<&Bytes>, begins: bool) {
-        // Of its own: the slice would keep what it came in.
+        // Copy the data, because a slice would keep the read buffer alive.
         let data = data.map_or_else(Bytes::new, |data| Bytes::copy_from_slice(data));
         let (client_id, method) = (client_id.cloned(), method.clone());
         let request = AuthenticationRequest { client_id, method, data, begins };
@@ -201,7 +201,7 @@ impl Core {
     }
 }
 
-/// The method of CONNECT is that of every AUTH ([MQTT-4.12.0-5], [MQTT-4.12.1-1]).
+/// Checks that AUTH uses the same method as CONNECT ([MQTT-4.12.0-5], [MQTT-4.12.1-1]).
 fn of_method<'a>(auth: &'a Auth, method: &Text) -> Result<&'a Authentication, Error> {
     auth.authentication.as_ref().filter(|sent| sent.method == *method).ok_or(Error::AuthenticationMethod)
 }

@@ -1,4 +1,4 @@
-//! From CONNECT to CONNACK.
+//! The handshake from CONNECT to CONNACK.
 
 use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::connected::Connected;
 use super::{Core, State};
 use crate::{Accept, Cause, Config, ConnectRequest, Error, Message, Output, SessionState, Tick, meant_will};
 
-/// A client whose CONNECT is well-formed and on which the driver is to decide.
+/// A client that has sent a well-formed CONNECT and awaits the driver's decision.
 #[derive(Debug)]
 pub(super) struct Candidate {
     version: Version,
@@ -26,13 +26,13 @@ pub(super) struct Candidate {
     packet_size_max: u32,
     pub(super) problem_information: bool,
     response_information: bool,
-    /// How it authenticated, and the last word for it.
+    /// The enhanced authentication method, and the final data to send in CONNACK.
     pub(super) authentication: Option<Authentication>,
     will: Option<Arc<Message>>,
     will_delay_s: u32,
 }
 
-/// Session Expiry Interval in seconds; before MQTT 5.0 Clean Session stands for it.
+/// The Session Expiry Interval in seconds. Before MQTT 5.0, it is derived from Clean Session.
 #[derive(Clone, Copy, Debug)]
 struct SessionExpiry {
     asked_s: u32,
@@ -50,7 +50,7 @@ impl SessionExpiry {
     }
 }
 
-/// Takes the first packet, which has the type of a CONNECT. Where it begins an exchange, that is over by `deadline`.
+/// Handles the first packet, whose type is CONNECT. Any authentication exchange must finish by `deadline`.
 pub(super) fn receive(core: &mut Core, frame: Bytes, deadline: Tick) -> Result<State, Cause> {
     let version = Version::of_connect(&frame);
     let connect = match decode(frame, Version::V311) {
@@ -73,11 +73,11 @@ pub(super) fn receive(core: &mut Core, frame: Bytes, deadline: Tick) -> Result<S
     Ok(State::AwaitingAdmission(Box::new(candidate)))
 }
 
-/// What speaks against a CONNECT without asking anybody.
+/// Returns the reason to reject a CONNECT without consulting the driver, if any.
 fn objection(connect: &Connect, config: &Config) -> Option<ReasonCode> {
     let v5 = connect.version.is_v5();
     let nameless = connect.client_id.is_empty();
-    // [MQTT-3.1.3-8] of 3.1.1; MQTT 3.1 asks for a name always.
+    // [MQTT-3.1.3-8] of 3.1.1. MQTT 3.1 always requires a client identifier.
     let unnameable = match connect.version {
         Version::V31 => nameless,
         Version::V311 => nameless && !connect.clean_start,
@@ -103,7 +103,7 @@ fn objection(connect: &Connect, config: &Config) -> Option<ReasonCode> {
     (will.retain && !config.retain_available).then_some(ReasonCode::RetainNotSupported)
 }
 
-/// Copies what outlives the frame, so that an idle session doesn't hold on to a read buffer.
+/// Copies the fields that outlive the frame, so that an idle session does not keep a read buffer alive.
 fn accept(connect: Connect, core: &Core) -> (Candidate, ConnectRequest) {
     let properties = &connect.properties;
     let will = connect.will.as_ref().map(|will| Arc::new(will_message(will, core.config.qos_max, core.now)));
@@ -153,32 +153,32 @@ fn will_message(will: &Will, qos_max: QoS, now: Tick) -> Message {
     Message::new(publish, now).detached()
 }
 
-/// Older clients are only told of a version that we don't speak ([MQTT-3.1.2-2] of 3.1.1). Whoever names another protocol
-/// is none of ours and gets no CONNACK ([MQTT-3.1.4-1] of 3.1.1).
+/// Rejects a malformed CONNECT. Clients before MQTT 5.0 get a CONNACK only for an unsupported version
+/// ([MQTT-3.1.2-2] of 3.1.1). A client with another protocol name gets none ([MQTT-3.1.4-1] of 3.1.1).
 fn refuse_malformed(core: &mut Core, version: Option<Version>, error: DecodeError) -> Cause {
     let unsupported = matches!(error.fault, Fault::ProtocolVersion { .. });
     if unsupported || version == Some(Version::V5) {
         core.outbound.open(version.unwrap_or(Version::V311), u32::MAX);
-        // What doesn't fit need not be sent: the connection closes either way.
+        // Ignore a failure to send: the connection closes either way.
         let _ = core.outbound.answer(&Packet::ConnAck(ConnAck::new(connack_code(error.reason))));
     }
     Cause::Failed(error.into())
 }
 
-/// Answers CONNECT with a refusal.
+/// Sends a CONNACK that rejects the client.
 pub(super) fn refuse(core: &mut Core, reason: ReasonCode, text: Option<Text>) -> Cause {
     let reason = connack_code(reason);
     let mut connack = ConnAck::new(reason);
     connack.properties.reason_string = text;
     connack.properties.server_reference = core.config.reference(reason);
     if core.outbound.answer(&Packet::ConnAck(connack)).is_err() {
-        // Without the text it may fit; if not, the connection closes without an answer.
+        // Retry without the reason string. If it still does not fit, close without a response.
         let _ = core.outbound.answer(&Packet::ConnAck(ConnAck::new(reason)));
     }
     Cause::Refused(reason)
 }
 
-/// The nearest code that CONNACK may carry as a refusal.
+/// Returns the closest error code that is valid in CONNACK.
 fn connack_code(reason: ReasonCode) -> ReasonCode {
     match reason {
         ReasonCode::AdministrativeAction => ReasonCode::NotAuthorized,
@@ -193,7 +193,8 @@ impl Candidate {
         self.version
     }
 
-    /// Answers CONNECT. A session that cannot go on after all comes back with the error.
+    /// Sends a successful CONNACK. On failure, returns the session that was to be resumed along with the
+    /// error.
     pub(super) fn admit(
         self,
         core: &mut Core,
@@ -215,7 +216,7 @@ impl Candidate {
         }
     }
 
-    /// Answers as if the client were let in, with the client id that it gets if it named none.
+    /// Sends a successful CONNACK before the client is accepted. Assigns `client_id` if the client sent none.
     pub(super) fn answer_ahead(&mut self, core: &mut Core, client_id: Option<ClientId>) -> Result<(), Error> {
         let keepalive_s = self.server_keepalive(&Accept::default(), &core.config);
         let assigned = client_id.filter(|_| self.client_id.is_empty());
@@ -274,19 +275,20 @@ impl Candidate {
         }
     }
 
-    /// What is written is for this client from now on.
+    /// Applies this client's protocol version and Maximum Packet Size to all further output.
     pub(super) fn open(&self, core: &mut Core) {
         core.outbound.open(self.version, self.packet_size_max);
     }
 
-    /// Refuses a client on which the driver was to decide.
+    /// Rejects a client that was awaiting the driver's decision.
     pub(super) fn refuse(&self, core: &mut Core, reason: ReasonCode, text: Option<&str>) -> Cause {
         self.open(core);
         let text = text.filter(|_| self.problem_information).and_then(|text| text.parse().ok());
         refuse(core, reason, text)
     }
 
-    /// The keep-alive in place of the client's, if any. Older clients can't be told, so theirs stands.
+    /// Returns the keep-alive that overrides the client's, if any. Older clients cannot be notified, so they
+    /// keep their own.
     fn server_keepalive(&self, accept: &Accept, config: &Config) -> Option<u16> {
         if !self.version.is_v5() {
             return None;
@@ -307,7 +309,7 @@ impl Candidate {
     ) -> ConnAckProperties {
         let expiry = self.session_expiry;
         ConnAckProperties {
-            // Absent would mean that the client's wish is granted.
+            // Omitting the property means that the requested interval is granted.
             session_expiry_s: (expiry.granted_s != expiry.asked_s).then_some(expiry.granted_s),
             receive_max: NonZeroU16::new(config.receive_max),
             qos_max: config.qos_max,

@@ -1,4 +1,4 @@
-//! A session that is let in: timers, and which packet goes where.
+//! The connected state: timers and packet dispatch.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,30 +17,30 @@ use crate::{Cause, Config, Error, Message, Rate, Tick};
 pub(super) struct Connected {
     pub(super) version: Version,
     pub(super) client_id: ClientId,
-    /// Absent without an authentication method.
+    /// `None` unless the client used enhanced authentication.
     pub(super) authenticated: Option<Box<Authenticated>>,
-    /// One and a half times the keep-alive ([MQTT-3.1.2-22]); 0 is none.
+    /// One and a half times the keep-alive ([MQTT-3.1.2-22]), or 0 for none.
     pub(super) keepalive_ms: u64,
     pub(super) problem_information: bool,
-    /// As it was granted; DISCONNECT may change it, ...
+    /// The granted interval. DISCONNECT may change it if `is_to_last` is set.
     pub(super) session_expiry_s: u32,
-    /// ... unless CONNECT asked for 0.
+    /// Whether CONNECT requested a nonzero session expiry interval.
     pub(super) is_to_last: bool,
     pub(super) will: Option<Arc<Message>>,
     pub(super) will_delay_s: u32,
-    /// When the client was last heard.
+    /// The time of the client's last activity.
     pub(super) heard: Tick,
-    /// Bytes that were left in the driver's buffer last time: more than those are news from the client.
+    /// The number of bytes left in the driver's buffer after the last call. Any more are new input.
     pub(super) unread: usize,
     pub(super) aliases: Aliases,
     pub(super) acks: Acks,
-    /// Of PUBLISH packets, and of their bytes.
+    /// The rate limiters for PUBLISH packets and for their bytes.
     pub(super) published: [Rate; 2],
     pub(super) requests: Requests,
     pub(super) subscriptions: BTreeSet<TopicFilter>,
-    /// From the first data stream on.
+    /// Allocated when the first data stream opens.
     pub(super) streams: Option<Box<Streams>>,
-    /// Data streams that the session ever had.
+    /// The number of data streams opened in the session so far.
     pub(super) streams_opened: u32,
 }
 
@@ -68,7 +68,7 @@ impl Connected {
         }
     }
 
-    /// A packet of so many bytes came; PUBLISH packets are metered.
+    /// Charges a packet of size `bytes` against the rate limits, if it is a PUBLISH.
     pub(super) fn meter(&mut self, core: &mut Core, packet: &Packet, bytes: usize) {
         if let Packet::Publish(_) = packet {
             let [messages, volume] = &mut self.published;
@@ -80,20 +80,21 @@ impl Connected {
         }
     }
 
-    /// Until when the client is not read because it published faster than it may.
+    /// Returns when reading resumes, if the client has exceeded its publish rate.
     pub(super) fn paused_until(&self, now: Tick) -> Option<Tick> {
         self.published.iter().filter_map(|rate| rate.paused_until(now)).max()
     }
 
-    /// Whether no packet can be taken before the driver answers. An MQTT 5.0 client is told its Receive Maximum
-    /// and ends its session by passing it, so only older ones are held back.
+    /// Whether reading must pause until the driver responds. Pending PUBLISH packets pause only older
+    /// clients: an MQTT 5.0 client knows its Receive Maximum, and exceeding it ends the session.
     #[inline]
     pub(super) fn awaits_driver(&self, config: &Config) -> bool {
         let published = self.acks.len() >= usize::from(config.receive_max) && !self.version.is_v5();
         published || self.requests.len() >= config.requests_max
     }
 
-    /// Part of a packet shows life too, or a long packet on a slow link would end a short keep-alive.
+    /// Counts a partial packet as activity. Otherwise, a large packet on a slow link could outlast a short
+    /// keep-alive.
     #[inline]
     pub(super) fn note_arrival(&mut self, now: Tick, buffered: usize) {
         if buffered > self.unread {
@@ -106,7 +107,7 @@ impl Connected {
         (self.keepalive_ms > 0).then(|| self.heard + self.keepalive_ms)
     }
 
-    /// While we don't read because of our own side, the client's silence proves nothing.
+    /// Checks the keep-alive. Time during which the broker itself has paused reading does not count.
     pub(super) fn check_keepalive(&mut self, core: &Core) -> Result<(), Error> {
         if self.awaits_driver(&core.config) || self.paused_until(core.now).is_some() {
             self.heard = core.now;
@@ -139,12 +140,13 @@ impl Connected {
         result.map_err(Cause::Failed)
     }
 
-    /// The end of a QoS 2 exchange; it may be one of an earlier session.
+    /// Completes a QoS 2 exchange, which may belong to an earlier session.
     fn handle_pubrel(&mut self, core: &mut Core, ack: &Ack) -> Result<(), Error> {
         let reason = match self.acks.release(ack.packet_id) {
             Some(false) => return Err(Error::Unexpected(PacketType::PubRel)),
             None if self.version.is_v5() => ReasonCode::PacketIdentifierNotFound,
-            // Another process would take the next message of this identifier for the one that it knows.
+            // Wait for the log, or another process would treat the next message with this identifier as a
+            // duplicate.
             Some(true) if core.outbound.await_release(ack.packet_id) => return Ok(()),
             Some(true) | None => ReasonCode::Success,
         };
@@ -153,7 +155,7 @@ impl Connected {
 
     fn handle_disconnect(&mut self, core: &Core, disconnect: &Disconnect) -> Cause {
         if let Some(expiry_s) = disconnect.session_expiry_s {
-            // A session that was to end with the connection can't be made to last (3.14.2.2.2).
+            // DISCONNECT cannot set a nonzero expiry interval if CONNECT had none (3.14.2.2.2).
             if !self.is_to_last && expiry_s > 0 {
                 return Cause::Failed(Error::SessionExpirySet);
             }

@@ -1,4 +1,4 @@
-//! How sessions end: the last packet, the will, the last output.
+//! Session shutdown: the final packet, the will and the final output.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ impl Connected {
         if self.version.is_v5() {
             say_goodbye(core, &cause, self.problem_information);
         }
-        // [MQTT-3.14.4-3]: only a normal disconnection makes the will void.
+        // [MQTT-3.14.4-3]: only a normal disconnection discards the will.
         let normal = cause == Cause::Disconnected(ReasonCode::Success);
         let will = self.will.take().filter(|_| !normal).map(|will| Arc::new(will.received_at(core.now)));
         let will_delay_s = self.will_delay_s.min(self.session_expiry_s);
@@ -46,10 +46,10 @@ impl Connected {
     }
 }
 
-/// A server speaks last only when the client did not ([MQTT-3.14.4-1], 4.13.1).
+/// Sends DISCONNECT, unless the client ended the connection or was rejected ([MQTT-3.14.4-1], 4.13.1).
 pub(super) fn say_goodbye(core: &mut Core, cause: &Cause, problem_information: bool) {
     let (reason, text) = match cause {
-        // paho-mqtt (1.6.1 to 2.1.0) reads the code only where a text follows.
+        // paho-mqtt (1.6.1 to 2.1.0) reads the reason code only if a reason string follows.
         Cause::Cut(reason) => (*reason, Some(reason.name().to_owned())),
         Cause::Failed(error) => (error.reason_code(), reason_string(error)),
         Cause::Disconnected(_) | Cause::ConnectionLost | Cause::Refused(_) => return,
@@ -57,7 +57,7 @@ pub(super) fn say_goodbye(core: &mut Core, cause: &Cause, problem_information: b
     disconnect(core, reason, text, problem_information);
 }
 
-/// Sends DISCONNECT, with the text if the client wants such.
+/// Sends DISCONNECT, with `text` as the reason string if the client requested problem information.
 pub(super) fn disconnect(
     core: &mut Core,
     reason: ReasonCode,
@@ -71,13 +71,13 @@ pub(super) fn disconnect(
     disconnect.properties.reason_string =
         text.filter(|_| problem_information).and_then(|text| text.parse().ok());
     if core.outbound.answer(&Packet::Disconnect(disconnect)).is_err() {
-        // Without the text it may fit; if not, the connection closes without a word.
+        // Retry without the reason string. If it still does not fit, close without a DISCONNECT.
         let _ = core.outbound.answer(&Packet::Disconnect(Disconnect::new(reason)));
     }
 }
 
 impl Core {
-    /// The end of a client that was not let in, or does not know that it was.
+    /// Closes the connection of a client that was not accepted, or has not been told that it was.
     pub(super) fn close(&mut self, cause: Cause, session: Option<Box<SessionState>>) {
         let session = session.filter(|session| session.expiry_s > 0);
         let (will, will_delay_s, transferable) = (None, 0, Vec::new());
@@ -91,7 +91,7 @@ impl Core {
     }
 }
 
-/// What a person at the client's end may read. What is wrong inside of us is not theirs.
+/// Returns the human-readable reason for the client. Internal errors are not disclosed.
 pub(super) fn reason_string(error: &Error) -> Option<String> {
     match error {
         Error::Decode(error) => Some(error.fault.to_string()),

@@ -1,4 +1,5 @@
-//! A client that is answered before anybody knows who it is: the topic of its first PUBLISH or SUBSCRIBE tells.
+//! Clients that receive CONNACK first, and are then identified by the topic of their first PUBLISH or
+//! SUBSCRIBE.
 
 use bytes::Bytes;
 use revoq_mqtt::{ClientId, Packet, decode};
@@ -9,17 +10,17 @@ use super::connected::Connected;
 use super::end::{disconnect, say_goodbye};
 use crate::{Admission, Cause, Error, Output, Tick};
 
-/// It has its CONNACK, and nothing else: no session, no will, no subscription.
+/// A client that has received CONNACK, but has no session, will or subscriptions yet.
 #[derive(Debug)]
 pub(super) struct Introduction {
     candidate: Candidate,
     deadline: Tick,
-    /// The packet that told who it is. It is carried out once the client is let in.
+    /// The packet that identified the client. It is processed once the client is accepted.
     first: Option<Bytes>,
 }
 
 impl Introduction {
-    /// With the client id that it gets if it named none.
+    /// Sends CONNACK, and assigns `client_id` if the client sent none.
     pub(super) fn begin(
         core: &mut Core,
         mut candidate: Candidate,
@@ -34,12 +35,13 @@ impl Introduction {
         &self.candidate
     }
 
-    /// Whether the client's next packet can be used now: once it has told who it is, the driver is to decide.
+    /// Whether the client's next packet can be processed now. After the identifying packet, reading pauses
+    /// until the driver decides.
     pub(super) fn wants_bytes(&self) -> bool {
         self.first.is_none()
     }
 
-    /// By when it has told who it is; `None` once it has.
+    /// The deadline for the identifying packet, or `None` once it has arrived.
     pub(super) fn deadline(&self) -> Option<Tick> {
         self.first.is_none().then_some(self.deadline)
     }
@@ -61,7 +63,8 @@ impl Introduction {
         Ok(())
     }
 
-    /// Lets the client in, and hands back its first packet. It was told that it has no session, so it gets none.
+    /// Applies the driver's decision, and returns the first packet of an accepted client. No session is
+    /// resumed, because CONNACK reported that none is present.
     pub(super) fn admit(self, core: &mut Core, admission: Admission) -> Result<(Connected, Bytes), Cause> {
         match (admission, self.first) {
             (Admission::Accept(_), Some(first)) => {

@@ -27,12 +27,12 @@ use connected::Connected;
 use introduction::Introduction;
 pub use streams::DATA_STREAMS_MAX;
 
-/// Outputs that a call of `handle_bytes` leaves for the driver at most: the contract makes it call again.
+/// The maximum number of outputs from one call to `handle_bytes`. The contract makes the driver call again.
 const OUTPUTS_MAX: usize = 64;
-/// `outputs` keeps this capacity when it has run empty; what is beyond goes back to the allocator.
+/// The capacity to which `outputs` shrinks when it is empty.
 const OUTPUTS_KEPT: usize = 8;
 
-/// The MQTT protocol of one connection, as a plain value without input and output.
+/// The MQTT protocol state machine of one connection. It performs no I/O.
 ///
 /// ```text
 ///                    CONNECT              Accept / CONNACK 0
@@ -44,70 +44,77 @@ const OUTPUTS_KEPT: usize = 8;
 ///        └───────────────────────▶ Closed ◀──────────────────────┘   Output::Closed, once
 /// ```
 ///
-/// A CONNECT with an authentication method leads to `Authenticating` first, where AUTH goes back and forth, and from there to
-/// `AwaitingAdmission` or `Closed`. A client that shows nothing may be answered all the same, with
-/// [`Admission::Introduce`](crate::Admission::Introduce): it is then `Introducing` itself, and the driver decides about it once its
-/// first topic is known.
+/// A CONNECT with an authentication method first leads to `Authenticating`, where AUTH packets are exchanged,
+/// and then to `AwaitingAdmission` or `Closed`. A client that presents no credentials can be sent an early
+/// CONNACK with [`Admission::Introduce`](crate::Admission::Introduce). It is then in the `Introducing` state,
+/// and the driver accepts or rejects it once its first topic is known.
 ///
 /// # Contract
 ///
-/// The driver owns the socket, the clock and everything that sessions share. `handle_*` methods take what
-/// happened, at a time that never goes back. After one or more of them the driver drains in this order:
+/// The driver owns the socket, the clock and all state that sessions share. It reports events through the
+/// `handle_*` methods, with a time that never decreases. After one or more such calls, it drains the session
+/// in this order:
 ///
-/// 1. [`poll_output`](Session::poll_output) until `None`, doing what each [`Output`] says. Answers may be given at
-///    once or later.
-/// 2. [`handle_bytes`](Session::handle_bytes) again with the same buffer, and back to 1, until a round gives no
-///    output: an answer may have been what the next packet waited for.
-/// 3. [`write_buffer`](Session::write_buffer), when everything taken before is written. The driver takes all of it or
-///    nothing, for instance with `split()`: [`handle_cut`](Session::handle_cut) discards what stands there (the driver
-///    [puts back](Session::put_back) what has not begun to leave), and nothing may follow half a packet. After each complete write it looks again, because queued messages move up.
-/// 4. [`next_timeout`](Session::next_timeout): [`handle_timeout`](Session::handle_timeout) is due then. Calling it
-///    early does no harm; calling it with bytes of the client unread may end a session that is alive.
+/// 1. Call [`poll_output`](Session::poll_output) until it returns `None`, and carry out each [`Output`].
+///    Responses may be given immediately or later.
+/// 2. Call [`handle_bytes`](Session::handle_bytes) again with the same buffer and return to step 1, until a
+///    round produces no output. A response may have unblocked the next packet.
+/// 3. Take the [`write_buffer`](Session::write_buffer) once all bytes taken earlier are written. Take all of
+///    it or nothing, for instance with `split()`, because [`handle_cut`](Session::handle_cut) discards the
+///    buffer and nothing may follow a partial packet. Before a cut, [put back](Session::put_back) any bytes
+///    whose write has not started. Check the buffer again after each complete write, because queued messages
+///    move into it.
+/// 4. Schedule [`handle_timeout`](Session::handle_timeout) for [`next_timeout`](Session::next_timeout).
+///    Calling it early is harmless. Calling it while input from the client is unread may end a live session.
 ///
-/// Data streams, where the transport has any, are handled likewise, one after the other, by the methods that name a stream:
-/// [`open_stream`](Session::open_stream) to [`close_stream`](Session::close_stream). Each has a write buffer, a queue, a
-/// quota in both directions and topic aliases of its own; everything else is the session's.
+/// If the transport has data streams, the driver handles each in the same way, using the methods that take a
+/// stream, from [`open_stream`](Session::open_stream) to [`close_stream`](Session::close_stream). Each stream
+/// has its own write buffer, queue, topic aliases and quota in each direction. All other state belongs to the
+/// session.
 ///
-/// The socket is read only while [`wants_bytes`](Session::wants_bytes) says so; that is the back-pressure
-/// towards the client. After [`Output::Closed`] every input is ignored.
+/// The driver reads the socket only while [`wants_bytes`](Session::wants_bytes) returns true, which applies
+/// back-pressure to the client. After [`Output::Closed`], all input is ignored.
 ///
 /// # Stored messages
 ///
-/// A log outside may store the client's messages until it is done with them. Each [`Delivery`] then says at which
-/// [position](Delivery::position). [`take_progress`](Session::take_progress) tells what the log can forget.
+/// An external log may store the client's messages until they are finished. Each [`Delivery`] then carries
+/// its [position](Delivery::position), and [`take_progress`](Session::take_progress) reports which messages
+/// the log can discard.
 ///
-/// With QoS 2 the log must know two things before a packet leaves, so that another process can go on with the session at any
-/// moment and the client still gets each message once:
+/// At QoS 2, the log must record two steps before the corresponding packet is sent, so that another process
+/// can resume the session at any point and the client still receives each message exactly once:
 ///
 /// ```text
 ///  queued ──▶ Output::Sending ──▶ handle_sending / PUBLISH ──▶ PUBREC ──▶ Output::Received ──▶ handle_received / PUBREL ──▶ PUBCOMP
 /// ```
 ///
-/// What the client publishes with QoS 2 the log has under its packet identifier, until PUBREL comes:
+/// The log stores the packet identifier of each incoming QoS 2 message until PUBREL arrives:
 ///
 /// ```text
 ///  PUBREL ──▶ Output::Released ──▶ handle_released / PUBCOMP
 /// ```
 ///
-/// Answers may come late or never. Meanwhile only QoS 2 waits, in order.
+/// The log may respond late or never. Meanwhile, only QoS 2 messages are held back, in order.
 ///
-/// The other process makes a [`SessionState`](crate::SessionState) of what the log knows: each message whose identifier it was
-/// told is [`Stage::Published`](revoq_message::Stage), each identifier for which PUBREC came is `Released`. These go out at once;
-/// all else is delivered anew. In such a session every delivery of QoS 2 must be a stored one. The other process would otherwise
-/// use its identifier for another message, which the client takes for the same and drops.
+/// The resuming process builds a [`SessionState`](crate::SessionState) from the log. Each message with a
+/// recorded identifier is [`Stage::Published`](revoq_message::Stage), and each identifier for which PUBREC
+/// arrived is `Released`. These are sent immediately, and all other messages are delivered again. In such a
+/// session, every QoS 2 delivery must be stored. Otherwise, the resuming process could reuse its identifier
+/// for another message, which the client would drop as a duplicate.
 ///
-/// # What is served
+/// # Supported features
 ///
-/// MQTT 3.1, 3.1.1 and 5.0 with QoS 0, 1 and 2. A session may outlive its connection: [`CloseReason`](crate::CloseReason)
-/// hands its state out, [`Accept`](crate::Accept) of the next connection takes it. CONNACK of 5.0 says what is not
-/// served, as [`Config`] has it. A will above Maximum QoS from an older client, which cannot be told, is published with that.
+/// MQTT 3.1, 3.1.1 and 5.0, with QoS 0, 1 and 2. A session may outlive its connection:
+/// [`CloseReason`](crate::CloseReason) returns its state, and [`Accept`](crate::Accept) passes it to the next
+/// connection. The MQTT 5.0 CONNACK advertises the features that [`Config`] disables. An older client cannot
+/// be told the Maximum QoS, so its will is downgraded to that QoS if necessary.
 #[derive(Debug)]
 pub struct Session {
     core: Core,
     state: State,
 }
 
-/// What every state needs.
+/// The data that all states share.
 #[derive(Debug)]
 struct Core {
     config: Arc<Config>,
@@ -127,22 +134,22 @@ enum State {
 }
 
 impl Session {
-    /// A session for a connection that was opened at `now`.
+    /// Creates a session for a connection that was opened at `now`.
     #[must_use]
     pub fn new(config: Arc<Config>, now: Tick) -> Session {
         let core = Core { config, now, outputs: VecDeque::new(), outbound: Outbound::default() };
         Session { core, state: State::AwaitingConnect { since: now } }
     }
 
-    /// Takes whole packets from the front of `buf`, as far as [`wants_bytes`](Session::wants_bytes) allows and for
-    /// a bounded number of outputs, and leaves the rest.
+    /// Consumes complete packets from the front of `buf` and leaves the rest. Stops when
+    /// [`wants_bytes`](Session::wants_bytes) returns false, or after a bounded number of outputs.
     pub fn handle_bytes(&mut self, now: Tick, buf: &mut BytesMut) {
         self.core.advance(now);
         if let State::Connected(connected) = &mut self.state {
             connected.note_arrival(now, buf.len());
         }
         while self.wants_bytes() && self.core.outputs.len() < OUTPUTS_MAX {
-            // PINGRESP tells the client that what it sent before has been handled.
+            // PINGRESP tells the client that its earlier packets have been handled.
             let is_ping =
                 buf.first().is_some_and(|&first| PacketType::of(first) == Some(PacketType::PingReq));
             if is_ping && !self.core.outputs.is_empty() {
@@ -167,7 +174,7 @@ impl Session {
         }
     }
 
-    /// Takes the verdict on [`Output::Connect`], or on [`Output::Introduced`].
+    /// Handles the driver's decision on [`Output::Connect`] or [`Output::Introduced`].
     pub fn handle_admission(&mut self, now: Tick, admission: Admission) {
         self.core.advance(now);
         if let Admission::Accept(accept) = &admission {
@@ -200,12 +207,13 @@ impl Session {
         }
     }
 
-    /// The router has a message, or refuses it: the PUBLISH of `token` is acknowledged, by PUBACK or PUBREC, with a code of
-    /// MQTT 5.0 section 3.4.2.1: success, no matching subscribers, or an error, with which the exchange ends. A client of
-    /// MQTT 3.1.1 cannot be told the code ([MQTT-3.3.5-2] there).
+    /// Reports that the router has accepted or rejected a message. The PUBLISH identified by `token` is
+    /// acknowledged by PUBACK or PUBREC, with a code from MQTT 5.0 section 3.4.2.1: success, no matching
+    /// subscribers, or an error that ends the exchange. An MQTT 3.1.1 client cannot be sent the code
+    /// ([MQTT-3.3.5-2] of 3.1.1).
     pub fn handle_published(&mut self, now: Tick, token: PublishToken, reason: ReasonCode) {
-        // What came before the last packet of the connection is carried out after its end. The client is not told any more; it
-        // sends the message again, and then that is not published a second time.
+        // Packets received before the connection ended are still processed, but no longer acknowledged.
+        // Record the result, so that the client's retransmission is not published a second time.
         if let Some(Output::Closed(CloseReason { session: Some(session), .. })) = self.core.outputs.back_mut()
         {
             return session.answer(token, reason);
@@ -213,7 +221,7 @@ impl Session {
         self.on(token.stream, now, |connected, core| connected.published(core, token, reason));
     }
 
-    /// The router has, or has not, taken the filters of [`Output::Subscribe`]: a code for each.
+    /// Handles the router's response to [`Output::Subscribe`], with one reason code per filter.
     pub fn handle_subscribed(
         &mut self,
         now: Tick,
@@ -224,7 +232,7 @@ impl Session {
         self.on(stream, now, |connected, core| connected.subscribed(core, packet_id, reasons));
     }
 
-    /// The router has removed the filters of [`Output::Unsubscribe`]: a code for each.
+    /// Handles the router's response to [`Output::Unsubscribe`], with one reason code per filter.
     pub fn handle_unsubscribed(
         &mut self,
         now: Tick,
@@ -235,9 +243,9 @@ impl Session {
         self.on(stream, now, |connected, core| connected.unsubscribed(core, packet_id, reasons));
     }
 
-    /// A message for this client: it is written, queued or, by the limits of [`Config`], dropped. Where the stream of its
-    /// subscription is closed, it goes over the control stream. Before a stored one [`has_room_for`](Session::has_room_for) says
-    /// whether it has room.
+    /// Writes, queues or drops a message for this client, according to the limits in [`Config`]. If the
+    /// subscription's stream is closed, the control stream is used. For a stored message, check
+    /// [`has_room_for`](Session::has_room_for) first.
     #[inline]
     pub fn handle_delivery(&mut self, now: Tick, delivery: &Delivery) {
         let is_data = delivery.stream() != StreamId::CONTROL && self.view(delivery.stream());
@@ -247,14 +255,15 @@ impl Session {
         }
     }
 
-    /// The client has other names for topics from now on: none of its subscriptions is meant otherwise by them.
+    /// Replaces the client's topic maps. The new maps must not change the meaning of any of its
+    /// subscriptions.
     pub fn handle_topic_maps(&mut self, topic_maps: TopicMaps) {
         self.core.outbound.topic_maps = topic_maps;
     }
 
-    /// The router has taken these subscriptions back, because the client may not have them any more. Of the messages that wait
-    /// for it, those that it may not have come back, in order; what was sent is not called back. The client is not told: MQTT has
-    /// no packet for it.
+    /// Removes subscriptions that the router has withdrawn because the client is no longer authorized for
+    /// them. Removes and returns, in order, the queued messages that `may_have` rejects. Messages that were
+    /// already sent are not recalled. The client is not notified, because MQTT has no packet for that.
     pub fn handle_withdrawn(
         &mut self,
         now: Tick,
@@ -272,7 +281,7 @@ impl Session {
         taken
     }
 
-    /// The time of [`next_timeout`](Session::next_timeout) has come, or perhaps not yet.
+    /// Handles any timeout that is due. May be called before [`next_timeout`](Session::next_timeout).
     pub fn handle_timeout(&mut self, now: Tick) {
         self.core.advance(now);
         let result = match &mut self.state {
@@ -295,9 +304,10 @@ impl Session {
         }
     }
 
-    /// Ends the session from our side: 0x98 (administrative action), 0x87 (not authorized), 0x8E (taken over), 0x8B
-    /// and the like. Nothing else leaves any more, neither towards the client nor towards the router. A client whose
-    /// CONNACK still stands in the write buffer is refused in another one ([MQTT-3.2.0-1]), and its will is void.
+    /// Ends the session from the server side, with a reason such as 0x98 (administrative action), 0x87 (not
+    /// authorized), 0x8E (taken over) or 0x8B. Pending output to both the client and the router is discarded.
+    /// If CONNACK is still in the write buffer, it is replaced by one that rejects the client
+    /// ([MQTT-3.2.0-1]), and the will is discarded.
     pub fn handle_cut(&mut self, now: Tick, reason: ReasonCode) {
         self.core.advance(now);
         let unanswered = self.core.outbound.begins_with(PacketType::ConnAck);
@@ -317,18 +327,19 @@ impl Session {
         self.core.close(Cause::Cut(reason), session);
     }
 
-    /// Takes back what the driver took from the [`write_buffer`](Session::write_buffer) and of which nothing has left.
+    /// Puts back bytes that the driver took from the [`write_buffer`](Session::write_buffer) but has not
+    /// started to write.
     pub fn put_back(&mut self, bytes: BytesMut) {
         self.core.outbound.put_back(bytes);
     }
 
-    /// The client closed the connection, or it broke.
+    /// Reports that the client closed the connection, or that the connection failed.
     pub fn handle_eof(&mut self, now: Tick) {
         self.core.advance(now);
         self.end(Cause::ConnectionLost);
     }
 
-    /// What the driver is to do next.
+    /// Returns the next action for the driver.
     #[inline]
     pub fn poll_output(&mut self) -> Option<Output> {
         let mut output = self.core.outputs.pop_front();
@@ -354,7 +365,7 @@ impl Session {
             State::Connected(connected) => {
                 let paused = connected.paused_until(self.core.now);
                 let authentication = connected.authentication_deadline();
-                // Messages moved up, and the log is to be asked about the next ones.
+                // The queue has advanced, and the log must record identifiers for the next messages.
                 let due = self.core.outbound.is_due().then_some(self.core.now);
                 connected
                     .keepalive_deadline()
@@ -370,7 +381,8 @@ impl Session {
         }
     }
 
-    /// Bytes for the client; queued messages move up first. See the contract for how to take them.
+    /// Returns the bytes to send to the client, after filling the buffer from the queue. See the contract for
+    /// how to take them.
     #[inline]
     pub fn write_buffer(&mut self) -> &mut BytesMut {
         if let State::Connected(_) = self.state {
@@ -379,8 +391,9 @@ impl Session {
         self.core.outbound.buffer()
     }
 
-    /// Whether the client's next bytes can be used now: not while an answer is owed to the session that must come
-    /// first, not while the client leaves too many answers unread or publishes faster than it may, and not after the end.
+    /// Whether the session can process more input now. Returns false while it is blocked on a response from
+    /// the driver, while the client has too many unread responses or exceeds its publish rate, and after the
+    /// session has ended.
     #[must_use]
     #[inline]
     pub fn wants_bytes(&self) -> bool {
@@ -399,22 +412,23 @@ impl Session {
         }
     }
 
-    /// Whether a delivery would be written at once, or nearly so: what can wait outside, as retained messages can, should
-    /// come no sooner. Stored messages may come sooner, as far as [`has_room_for`](Session::has_room_for) says: with QoS 2 this
-    /// is false as long as one of them waits for the log.
+    /// Whether a delivery would be written immediately, or nearly so. Messages that can wait outside the
+    /// session, such as retained messages, should be held until then. Stored messages may be passed earlier,
+    /// as [`has_room_for`](Session::has_room_for) allows, because this returns false while a QoS 2 message is
+    /// waiting for the log.
     #[must_use]
     #[inline]
     pub fn wants_deliveries(&self) -> bool {
         matches!(self.state, State::Connected(_)) && self.core.outbound.is_flowing(&self.core.config)
     }
 
-    /// Whether [`Output::Closed`] was given.
+    /// Whether [`Output::Closed`] has been emitted.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         matches!(self.state, State::Closed)
     }
 
-    /// The protocol version, once CONNECT named it.
+    /// The protocol version, once it is known from CONNECT.
     #[must_use]
     pub fn version(&self) -> Option<Version> {
         match &self.state {
@@ -426,7 +440,7 @@ impl Session {
         }
     }
 
-    /// The client identifier, asked for or assigned, of a session that was let in.
+    /// The requested or assigned client identifier, once the client is accepted.
     #[must_use]
     pub fn client_id(&self) -> Option<&ClientId> {
         match &self.state {
@@ -435,7 +449,7 @@ impl Session {
         }
     }
 
-    /// The filters to which the client is subscribed, in order of their bytes. Empty after the end.
+    /// The client's subscription filters, in byte order. Empty after the session has ended.
     pub fn subscriptions(&self) -> impl Iterator<Item = &TopicFilter> {
         let connected = match &self.state {
             State::Connected(connected) => Some(connected),
@@ -444,13 +458,13 @@ impl Session {
         connected.into_iter().flat_map(|connected| &connected.subscriptions)
     }
 
-    /// What the client did not get since the last call.
+    /// Returns the counters accumulated since the last call, and resets them.
     #[inline]
     pub fn take_counters(&mut self) -> Counters {
         self.core.outbound.take_counters()
     }
 
-    /// An answer, which is for one stream.
+    /// Runs `step` with `stream` as the current stream. Does nothing if the stream is closed.
     #[inline]
     fn on(
         &mut self,
@@ -474,7 +488,7 @@ impl Session {
         }
     }
 
-    /// Splits the first packet off, if it is whole.
+    /// Splits off the first packet, if it is complete.
     fn take_frame(&self, buf: &mut BytesMut) -> Result<Option<Bytes>, Error> {
         let size_max = match &self.state {
             State::AwaitingConnect { .. } => {
@@ -512,7 +526,7 @@ impl Session {
         }
     }
 
-    /// The packet that told who the client is comes first.
+    /// Enters the connected state, and processes the packet that identified the client.
     fn go_on(&mut self, connected: Connected, first: Bytes) {
         self.state = State::Connected(Box::new(connected));
         if let Err(cause) = self.handle_frame(first) {
@@ -547,7 +561,7 @@ impl Session {
 }
 
 impl Core {
-    /// Time never goes back, whatever the caller says.
+    /// Advances the time. It never moves backwards, even if the caller's does.
     #[inline]
     fn advance(&mut self, now: Tick) {
         self.now = self.now.max(now);

@@ -35,7 +35,7 @@ impl Connected {
         Ok(())
     }
 
-    /// The payload is not what its Payload Format Indicator says (section 3.3.2.3.2).
+    /// Rejects a payload that does not match its Payload Format Indicator (section 3.3.2.3.2).
     fn refuse_payload(&mut self, core: &mut Core, publish: &Publish) -> Result<(), Error> {
         if publish.qos == QoS::AtMostOnce {
             return Err(Error::PayloadFormat);
@@ -43,7 +43,7 @@ impl Connected {
         self.refuse(core, publish, ReasonCode::PayloadFormatInvalid)
     }
 
-    /// The message goes to nobody. With QoS 0 the client is not told.
+    /// Rejects a message without routing it. At QoS 0, the client is not notified.
     fn refuse(&mut self, core: &mut Core, publish: &Publish, reason: ReasonCode) -> Result<(), Error> {
         let kind = match publish.qos {
             QoS::AtMostOnce => return Ok(()),
@@ -54,7 +54,7 @@ impl Connected {
         self.published(core, token, reason)
     }
 
-    /// Acknowledges one PUBLISH, and those behind it that waited for their turn.
+    /// Records the result of one PUBLISH, and sends the acknowledgements that are now ready, in order.
     pub(super) fn published(
         &mut self,
         core: &mut Core,

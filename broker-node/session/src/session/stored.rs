@@ -1,4 +1,4 @@
-//! Messages that a log stores for the client: what the driver asks the log, and what it tells it.
+//! The driver's interface for messages that are stored in a log.
 
 use revoq_mqtt::{Ack, Packet, PacketId, ReasonCode};
 
@@ -7,7 +7,8 @@ use super::{Core, Session, State};
 use crate::{Delivery, Output, Progress, Tick};
 
 impl Session {
-    /// The log knows the packet identifier of [`Output::Sending`]: PUBLISH leaves in its turn.
+    /// Reports that the log has recorded a packet identifier from [`Output::Sending`]. The PUBLISH is then
+    /// sent in queue order.
     pub fn handle_sending(&mut self, now: Tick, packet_id: PacketId) {
         self.connected(now, |_, core| {
             core.outbound.know(packet_id);
@@ -15,30 +16,31 @@ impl Session {
         });
     }
 
-    /// The log knows that PUBREC came, as [`Output::Received`] said: PUBREL leaves.
+    /// Reports that the log has recorded a PUBREC from [`Output::Received`], and sends PUBREL.
     pub fn handle_received(&mut self, now: Tick, packet_id: PacketId) {
         let stream = self.core.outbound.stream_of(packet_id);
         self.on(stream, now, |_, core| core.outbound.release(packet_id));
     }
 
-    /// The log knows that the client's PUBREL came, as [`Output::Released`] said: PUBCOMP leaves.
+    /// Reports that the log has recorded a PUBREL from [`Output::Released`], and sends PUBCOMP.
     pub fn handle_released(&mut self, now: Tick, packet_id: PacketId) {
         let complete = Packet::PubComp(Ack::new(packet_id, ReasonCode::Success));
         self.connected(now, |_, core| core.outbound.answer(&complete));
     }
 
-    /// What the log is to be told of stored messages: what is over since the last call, also after the end. What is queued or
-    /// in flight at the end is never here.
+    /// Returns the progress on stored messages since the last call, to be reported to the log. May also be
+    /// called after the session has ended. Messages that are still queued or in flight at that point are
+    /// never included.
     ///
-    /// The driver may call this as seldom as it likes. What it takes goes to the log before whatever a later
-    /// [`Output::Sending`] says, because that may use an identifier again.
+    /// The driver may call this as rarely as it likes. The result must reach the log before any later
+    /// [`Output::Sending`], which may reuse an identifier.
     pub fn take_progress(&mut self) -> Progress {
         self.core.outbound.take_progress()
     }
 
-    /// Whether [`handle_delivery`](Session::handle_delivery) would take a message above QoS 0 now. One without room ends the
-    /// connection. Of a page of stored messages the driver hands over as many as this allows, one by one, and the rest when the
-    /// client has read or acknowledged something.
+    /// Whether [`handle_delivery`](Session::handle_delivery) has room for this QoS 1 or 2 message now.
+    /// Delivering one without room ends the connection. The driver passes a page of stored messages one at a
+    /// time while this returns true, and passes the rest after the client has read or acknowledged something.
     pub fn has_room_for(&mut self, delivery: &Delivery) -> bool {
         self.view(delivery.stream());
         let is_connected = matches!(self.state, State::Connected(_));
@@ -47,7 +49,7 @@ impl Session {
         has_room
     }
 
-    /// What the log is to know before anything else can be sent.
+    /// Returns the next update that the log must record before more packets can be sent.
     pub(super) fn ask_log(&mut self) -> Option<Output> {
         let State::Connected(connected) = &mut self.state else { return None };
         let sending = connected.name(&mut self.core);

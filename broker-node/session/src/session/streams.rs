@@ -1,6 +1,6 @@
-//! Data streams: what each has of its own, and how it is put into the place of the control stream's.
+//! Data streams: their per-stream state, and how it is swapped with that of the control stream.
 //!
-//! Everything else of a session speaks of the stream that is in view. Between two calls that is the control stream.
+//! The rest of the session operates on the current stream. Between calls, that is the control stream.
 
 use bytes::BytesMut;
 use revoq_mqtt::{Packet, PacketType};
@@ -12,14 +12,15 @@ use crate::aliases::Aliases;
 use crate::outbound::Lane;
 use crate::{Cause, Delivery, Error, StreamId, Tick};
 
-/// Data streams of one connection at a time; the driver may allow fewer.
+/// The maximum number of concurrent data streams per connection. The driver may allow fewer.
 pub const DATA_STREAMS_MAX: usize = 32;
 
 /// The data streams of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     open: Vec<DataStream>,
-    /// Which of them is in view: here is then what belongs to the control stream.
+    /// The index of the current stream, if it is a data stream. That entry then holds the control stream's
+    /// state.
     in_view: Option<usize>,
 }
 
@@ -33,14 +34,15 @@ struct DataStream {
 }
 
 impl Session {
-    /// The client opened a data stream; its number. `None`: there are [`DATA_STREAMS_MAX`] of them, or the client is not let in.
+    /// Registers a data stream that the client opened, and returns its identifier. Returns `None` if
+    /// [`DATA_STREAMS_MAX`] streams are open, or the client has not been accepted.
     pub fn open_stream(&mut self) -> Option<StreamId> {
         let State::Connected(connected) = &mut self.state else { return None };
         connected.open(&mut self.core)
     }
 
-    /// [`handle_bytes`](Session::handle_bytes) of a data stream. Packets that have their place on the control stream end the
-    /// session with 0x82, which is said there.
+    /// Like [`handle_bytes`](Session::handle_bytes), for a data stream. A packet that is allowed only on the
+    /// control stream ends the session with 0x82, which is sent on the control stream.
     pub fn handle_stream_bytes(&mut self, now: Tick, stream: StreamId, buf: &mut BytesMut) {
         if self.view(stream) {
             self.handle_bytes(now, buf);
@@ -50,14 +52,15 @@ impl Session {
         }
     }
 
-    /// [`wants_bytes`](Session::wants_bytes) of a data stream.
+    /// Like [`wants_bytes`](Session::wants_bytes), for a data stream.
     pub fn wants_stream_bytes(&mut self, stream: StreamId) -> bool {
         let wants = self.view(stream) && self.wants_bytes();
         self.unview();
         wants
     }
 
-    /// [`wants_deliveries`](Session::wants_deliveries) of a data stream, or of the control stream where that is closed.
+    /// Like [`wants_deliveries`](Session::wants_deliveries), for a data stream. Uses the control stream if
+    /// `stream` is closed.
     pub fn wants_stream_deliveries(&mut self, stream: StreamId) -> bool {
         self.view(stream);
         let wants = self.wants_deliveries();
@@ -65,16 +68,16 @@ impl Session {
         wants
     }
 
-    /// All that stands in the [`write_buffer`](Session::write_buffer) of a data stream.
+    /// Takes the contents of a data stream's [`write_buffer`](Session::write_buffer).
     pub fn take_stream_bytes(&mut self, stream: StreamId) -> BytesMut {
         let bytes = if self.view(stream) { std::mem::take(self.write_buffer()) } else { BytesMut::new() };
         self.unview();
         bytes
     }
 
-    /// The client closed a data stream, or it broke; what is left for it are answers. Messages for its subscriptions go over
-    /// the control stream from now on, those too that it did not acknowledge: these come again there. The exchanges that the
-    /// client began on it are forgotten.
+    /// Reports that a data stream was closed by the client or failed, and returns the responses left in its
+    /// write buffer. Messages for its subscriptions use the control stream from now on, and unacknowledged
+    /// ones are retransmitted there. Exchanges that the client started on the stream are discarded.
     pub fn close_stream(&mut self, now: Tick, stream: StreamId) -> BytesMut {
         let mut rest = BytesMut::new();
         self.connected(now, |connected, core| {
@@ -87,7 +90,8 @@ impl Session {
         rest
     }
 
-    /// Puts a stream into view. False, and the control stream stays there, if it is not open.
+    /// Makes `stream` the current stream. If it is not open, returns false and leaves the control stream
+    /// current.
     #[inline]
     pub(super) fn view(&mut self, stream: StreamId) -> bool {
         if stream == StreamId::CONTROL {
@@ -97,7 +101,7 @@ impl Session {
         connected.view(&mut self.core, stream)
     }
 
-    /// Puts the control stream into view again.
+    /// Makes the control stream current again.
     #[inline]
     pub(super) fn unview(&mut self) {
         if let State::Connected(connected) = &mut self.state {
@@ -161,7 +165,7 @@ impl Connected {
         Some(core.outbound.take_over(lane))
     }
 
-    /// Takes out what waits for any stream and is not to be sent any more.
+    /// Removes and returns the queued messages that `may_have` rejects, from all streams.
     pub(super) fn withdraw(
         &mut self,
         core: &mut Core,
@@ -172,7 +176,7 @@ impl Connected {
         taken
     }
 
-    /// Does something with what goes to the client on each data stream.
+    /// Calls `each` with the outbound state of each data stream swapped in.
     #[inline]
     pub(super) fn each_stream(&mut self, core: &mut Core, mut each: impl FnMut(&mut Core)) {
         for stream in self.streams.iter_mut().flat_map(|streams| &mut streams.open) {
@@ -182,7 +186,7 @@ impl Connected {
         }
     }
 
-    /// All of them end with the connection; what they owe to the client comes back.
+    /// Closes all data streams when the connection ends, and returns their pending acknowledgements.
     pub(super) fn close_all(&mut self, core: &mut Core) -> Vec<Acks> {
         let Some(streams) = self.streams.take() else { return Vec::new() };
         let close = |DataStream { lane, acks, .. }: DataStream| {
@@ -192,7 +196,7 @@ impl Connected {
         streams.open.into_iter().map(close).collect()
     }
 
-    /// Whether the packet has its place on the stream that is in view: all have on the control stream.
+    /// Checks that the packet is allowed on the current stream. The control stream allows all packets.
     #[inline]
     pub(super) fn check_place(&self, packet: &Packet) -> Result<(), Cause> {
         if self.streams.as_ref().is_none_or(|streams| streams.in_view.is_none()) {

@@ -1,4 +1,4 @@
-//! SUBSCRIBE and UNSUBSCRIBE: what the session judges itself, and what it waits for.
+//! SUBSCRIBE and UNSUBSCRIBE: the session's own checks, and requests that await the driver.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use super::Core;
 use super::connected::Connected;
 use crate::{Config, Error, Output, StreamId, SubscriptionTerms};
 
-/// Requests that the driver has not answered, in order of arrival.
+/// Requests that await the driver's response, in order of arrival.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     waiting: VecDeque<Request>,
@@ -27,14 +27,14 @@ struct Request {
 #[derive(Debug)]
 enum Kind {
     Subscribe(Vec<Verdict>),
-    /// So many filters.
+    /// The number of filters.
     Unsubscribe(usize),
 }
 
-/// What becomes of one filter of a SUBSCRIBE.
+/// The outcome for one filter of a SUBSCRIBE.
 #[derive(Debug)]
 enum Verdict {
-    /// The session refuses it.
+    /// The session rejects the filter.
     Refused(ReasonCode),
     /// The driver decides. `fresh` is the filter if the client was not subscribed to it before.
     Asked { fresh: Option<TopicFilter> },
@@ -46,12 +46,13 @@ impl Requests {
         self.waiting.len()
     }
 
-    /// A stream is closed: nobody waits for the answers.
+    /// Discards the pending requests of a closed stream.
     pub(super) fn forget(&mut self, stream: StreamId) {
         self.waiting.retain(|request| request.stream != stream);
     }
 
-    /// The oldest request of this identifier: a client may reuse one only after the answer, so there is one.
+    /// Removes the oldest request with this identifier. A client may reuse an identifier only after the
+    /// response, so there should be only one.
     fn take(
         &mut self,
         stream: StreamId,
@@ -119,7 +120,7 @@ impl Connected {
         Ok(())
     }
 
-    /// The driver's answer to [`Output::Subscribe`].
+    /// Handles the driver's response to [`Output::Subscribe`].
     pub(super) fn subscribed(
         &mut self,
         core: &mut Core,
@@ -133,7 +134,7 @@ impl Connected {
         }
     }
 
-    /// The driver's answer to [`Output::Unsubscribe`].
+    /// Handles the driver's response to [`Output::Unsubscribe`].
     pub(super) fn unsubscribed(
         &mut self,
         core: &mut Core,
@@ -153,7 +154,7 @@ impl Connected {
         }
     }
 
-    /// What speaks against a filter without asking anybody.
+    /// Returns the reason to reject a filter without consulting the driver, if any.
     fn objection(&self, filter: &TopicFilter, has_id: bool, config: &Config) -> Option<ReasonCode> {
         if has_id && !config.subscription_id_available {
             return Some(ReasonCode::SubscriptionIdentifiersNotSupported);
@@ -171,7 +172,7 @@ impl Connected {
         (full && !self.subscriptions.contains(filter)).then_some(ReasonCode::QuotaExceeded)
     }
 
-    /// Joins the session's own refusals and the driver's answers to one SUBACK.
+    /// Merges the session's own rejections and the driver's results into one SUBACK.
     fn answer_subscribe(
         &mut self,
         core: &mut Core,

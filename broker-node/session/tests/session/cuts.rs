@@ -1,10 +1,10 @@
-//! A cut before the client was answered.
+//! Cuts that happen before the client has received CONNACK.
 
 use bytes::BytesMut;
 use revoq_mqtt::ReasonCode;
 use revoq_session::{Accept, Admission, Cause, Config, Output, Session, Tick};
 
-/// CONNECT of version `level` from `a`, with a will.
+/// A CONNECT at protocol level `level` from client `a`, with a will.
 fn connect(level: u8) -> BytesMut {
     let properties: &[u8] = if level == 5 { &[0] } else { &[] };
     let body =
@@ -15,7 +15,7 @@ fn connect(level: u8) -> BytesMut {
     BytesMut::from(&packet[..])
 }
 
-/// Let in; CONNACK stands in the write buffer.
+/// Returns an accepted session whose CONNACK is still in the write buffer.
 fn let_in(level: u8) -> Session {
     let mut session = Session::new(Config::default().into(), Tick(0));
     session.handle_bytes(Tick(0), &mut connect(level));
@@ -24,7 +24,8 @@ fn let_in(level: u8) -> Session {
     session
 }
 
-/// What the client is told, when `taken` with the bytes in the driver's hands.
+/// Returns the bytes sent to the client after a cut. With `taken`, the driver first takes the CONNACK and
+/// puts it back.
 fn told(level: u8, taken: bool) -> Vec<u8> {
     let mut session = let_in(level);
     if taken {

@@ -1,4 +1,4 @@
-//! Every fault, in MQTT 5.0 with its DISCONNECT and in MQTT 3.1.1 with a silent close.
+//! Every session error: MQTT 5.0 clients receive DISCONNECT, and MQTT 3.1.1 connections close silently.
 
 use revoq_mqtt::{QoS, ReasonCode, Version};
 use revoq_session::{Config, Error};
@@ -8,7 +8,7 @@ use crate::stage::Stage;
 const V5: &str = "connect v=5 id=a";
 const V311: &str = "connect v=3.1.1 id=a";
 
-/// Narrow limits, so that each is one step away.
+/// Low limits, so that a single step can exceed each one.
 fn config() -> Config {
     Config {
         qos_max: QoS::AtLeastOnce,
@@ -21,7 +21,7 @@ fn config() -> Config {
     }
 }
 
-/// What a connected client does last, and the code that ends the session.
+/// A connected client's last step, and the reason code that ends the session.
 const FAULTS: &[(&str, &str)] = &[
     ("connect id=a", "82"),
     ("pingresp", "82"),
@@ -35,11 +35,11 @@ const FAULTS: &[(&str, &str)] = &[
     ("bytes 30 ff ff ff ff", "81"),
 ];
 
-/// Packets of a server: CONNACK, SUBACK, UNSUBACK.
+/// Packets that only servers send: CONNACK, SUBACK, UNSUBACK.
 const V311_FAULTS: &[(&str, &str)] =
     &[("bytes 20 02 00 00", "82"), ("bytes 90 03 00 01 00", "82"), ("bytes b0 02 00 01", "82")];
 
-/// The same as MQTT 5.0 has them, and what only MQTT 5.0 has.
+/// The same packets in MQTT 5.0, and errors that are specific to MQTT 5.0.
 const V5_FAULTS: &[(&str, &str)] = &[
     ("bytes 20 03 00 00 00", "82"),
     ("bytes 90 04 00 01 00 00", "82"),
@@ -77,7 +77,7 @@ fn older_versions_are_closed_upon() {
     }
 }
 
-/// An exchange that has begun (4.3), and a packet that is not its next one.
+/// Starts an exchange (4.3), and then sends an acknowledgement that is out of sequence.
 #[test]
 fn an_acknowledgement_of_another_kind_ends_the_session() {
     let table = [
@@ -128,7 +128,7 @@ fn receive_maximum_ends_version_5_only() {
     assert!(!stage.session.wants_bytes());
 }
 
-/// First packets that are no CONNECT that can be served, and what is written back.
+/// First packets that are not an acceptable CONNECT, and the response to each.
 #[test]
 fn bad_first_packets() {
     let long = format!("connect v=3.1.1 id={}", "x".repeat(1025));
@@ -139,12 +139,12 @@ fn bad_first_packets() {
         ("bytes 16 03 01 02 00", "failed 81", None),
         ("bytes 47 45 54", "failed 82", None),
         ("bytes 00", "failed 82", None),
-        // Level 6 of MQTT, and a name that nobody knows.
+        // Protocol level 6, and an unknown protocol name.
         ("bytes 10 0c 00 04 4d 51 54 54 06 02 00 00 00 00", "failed 84", Some("> ConnAck 1")),
         ("bytes 10 0c 00 04 4d 51 54 58 04 02 00 00 00 00", "failed 84", None),
         // The reserved flag, in 3.1.1 and in 5.0.
         ("bytes 10 0d 00 04 4d 51 54 54 04 03 00 00 00 01 61", "failed 81", None),
-        // A CONNECT larger than is read from strangers.
+        // A CONNECT above the size limit for unauthenticated clients.
         ("bytes 10 ff ff 7f", "failed 95", None),
         (&long, "refused 85", Some("> ConnAck 2")),
     ];
@@ -155,7 +155,8 @@ fn bad_first_packets() {
     }
 }
 
-/// What MQTT 5.0 is told in CONNACK where older versions are served or closed upon.
+/// MQTT 5.0 clients get an error in CONNACK in cases where older clients are accepted or silently
+/// disconnected.
 #[test]
 fn version_5_connects_are_refused_with_a_code() {
     for (connect, code) in [
@@ -166,7 +167,7 @@ fn version_5_connects_are_refused_with_a_code() {
         let told = Stage::new(config()).run(connect);
         assert_eq!(told, [format!("Closed refused {code}"), format!("> ConnAck {code}")], "{connect}");
     }
-    // The reserved flag, which the codec refuses.
+    // The reserved flag, which the codec rejects.
     let mut stage = Stage::new(Config::default());
     stage.version = Version::V5;
     let told = stage.run("bytes 10 0e 00 04 4d 51 54 54 05 03 00 00 00 00 01 61");

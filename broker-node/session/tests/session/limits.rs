@@ -1,4 +1,4 @@
-//! Limits, back-pressure and what is shared.
+//! Limits, back-pressure and shared packet encodings.
 
 use std::sync::Arc;
 

@@ -43,7 +43,7 @@ impl<'a> Line<'a> {
         PacketId::new(self.value("id").expect("id= is given")).expect("not zero")
     }
 
-    /// Those that a log has answered.
+    /// The packet identifiers in a response from the log.
     pub(crate) fn packet_ids(&self) -> impl Iterator<Item = PacketId> {
         self.bare().map(|word| word.parse().ok().and_then(PacketId::new).expect("a packet identifier"))
     }
@@ -196,7 +196,8 @@ impl<'a> Line<'a> {
         SubscriptionTerms { options: self.options(granted), id: self.subscription_id(), stream, is_mapped }
     }
 
-    /// `map=v1/me:devices/pump`, without the second part where the client has no such topics.
+    /// Parses `map=v1/me:devices/pump`. The second part is empty if the topics have no translation for the
+    /// client.
     pub(crate) fn topic_maps(&self) -> TopicMaps {
         let maps = self.text("map").and_then(|map| map.split_once(':'));
         let map = |(theirs, ours): (&str, &str)| ClientMap {
@@ -206,7 +207,7 @@ impl<'a> Line<'a> {
         maps.map(map).into_iter().collect()
     }
 
-    /// The codes that a driver answers, as hexadecimal bytes.
+    /// The reason codes in a driver's response, written as hexadecimal bytes.
     pub(crate) fn codes(&self) -> Vec<ReasonCode> {
         self.bare().map(code).collect()
     }

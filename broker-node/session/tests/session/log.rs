@@ -1,4 +1,4 @@
-//! Sessions whose messages are in a log, under a broker that may die at any moment.
+//! Sessions whose messages are stored in a log, on a broker that may crash at any time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,20 +14,21 @@ use revoq_session::{
 
 use crate::line::Line;
 
-/// Time stands still.
+/// The clock never advances.
 const NOW: Tick = Tick(0);
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    /// The broker hands over what has room.
+    /// The broker delivers as many messages as the session has room for.
     Deliver,
-    /// The log takes so many commands, and answers them.
+    /// The log applies this many commands, and responds to them.
     Commit(usize),
-    /// The client takes so many packets, and answers them.
+    /// The client reads this many packets, and responds to them.
     Read(usize),
-    /// The broker tells the log what is over.
+    /// The broker reports progress to the log.
     Report,
-    /// The connection breaks, or else the broker dies. The log has so many of the commands that were on their way.
+    /// The connection fails (true) or the broker crashes (false). This many pending commands still reach the
+    /// log.
     Break(bool, usize),
 }
 
@@ -47,13 +48,13 @@ enum Command {
     Progress(Progress),
 }
 
-/// What outlives the broker.
+/// The state that survives a broker crash.
 #[derive(Default)]
 struct Log {
     /// The QoS of each message. Its payload is its position.
     messages: BTreeMap<u64, u8>,
     finished: BTreeSet<u64>,
-    /// In order; without a message once the client has it.
+    /// The in-flight exchanges, in order. The position is `None` once the client has the message.
     exchanges: Vec<(PacketId, Option<u64>)>,
 }
 
@@ -80,7 +81,8 @@ impl Log {
         }
     }
 
-    /// The new connection may have sent again what is on its way: that stays.
+    /// Applies progress from an earlier connection. In-flight messages are kept, because the new connection
+    /// may have retransmitted them.
     fn apply_late(&mut self, Progress { mut finished, completed }: Progress) {
         let again: Vec<_> = self.exchanges.extract_if(.., |(_, message)| message.is_some()).collect();
         finished.retain(|position| again.iter().all(|(_, message)| *message != Some(*position)));
@@ -106,12 +108,12 @@ impl Log {
     }
 }
 
-/// What outlives the connection: the client keeps to the standard.
+/// The state of a conforming client, which outlives the connection.
 #[derive(Default)]
 struct Client {
-    /// Messages, by QoS, as the application got them.
+    /// The messages that the application received, indexed by QoS.
     got: [Vec<u64>; 3],
-    /// QoS 2 identifiers for which PUBREL did not come.
+    /// QoS 2 identifiers that await PUBREL.
     received: BTreeSet<PacketId>,
 }
 
@@ -140,11 +142,11 @@ struct World {
     log: Log,
     client: Client,
     session: Session,
-    /// On their way to the log, in order.
+    /// Commands that have not reached the log yet, in order.
     commands: VecDeque<Command>,
-    /// The last message that this connection was handed.
+    /// The position of the last message passed to this connection.
     cursor: u64,
-    /// What this connection said to be done with.
+    /// The positions that this connection has reported as finished.
     finished: BTreeSet<u64>,
     to_broker: BytesMut,
     to_client: BytesMut,
@@ -201,7 +203,7 @@ impl World {
                     .for_each(|command| self.log.apply(&command));
                 let late = std::mem::take(&mut self.commands);
                 self.connect();
-                // Behind the claim of the new connection the log hears from the old one only how far that had come.
+                // After the new connection's claim, the log accepts only progress reports from the old one.
                 for command in late {
                     if let (Command::Progress(progress), true) = (command, breaks) {
                         self.log.apply_late(progress);
@@ -259,7 +261,7 @@ impl World {
         self.commands.push_back(Command::Progress(progress));
     }
 
-    /// The driver's loop of the contract.
+    /// Runs the driver loop from the `Session` contract.
     fn drive(&mut self) {
         loop {
             self.session.handle_bytes(NOW, &mut self.to_broker);
@@ -278,7 +280,7 @@ impl World {
                     other => panic!("{other:?}"),
                 }
             }
-            // The client's side of the connection takes little at a time.
+            // The client's side of the connection has a small buffer.
             if self.to_client.len() < 40 {
                 self.to_client.unsplit(self.session.write_buffer().split());
             }

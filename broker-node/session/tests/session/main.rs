@@ -1,4 +1,5 @@
-//! The session as its driver and its client see it: text scenarios, tables of faults, arbitrary input.
+//! Tests of the session as seen by its driver and its client: text scenarios, error tables and arbitrary
+//! input.
 
 mod cuts;
 mod faults;

@@ -115,12 +115,12 @@ fn bytes_of(line: &str) -> BytesMut {
     out
 }
 
-/// A driver that gives answers late, and notes the tokens and requests that it owes.
+/// A driver that responds late, and tracks its pending tokens and requests.
 #[derive(Default)]
 struct Owed {
     tokens: Vec<revoq_session::PublishToken>,
     requests: Vec<(StreamId, revoq_mqtt::PacketId, usize)>,
-    /// Of messages that a log stores, in order.
+    /// Pending log updates for stored messages, in order.
     sending: VecDeque<revoq_mqtt::PacketId>,
     received: VecDeque<revoq_mqtt::PacketId>,
     released: VecDeque<revoq_mqtt::PacketId>,
@@ -252,7 +252,7 @@ proptest! {
         let expiry = if keeps { "expiry=60" } else { "" };
         let mut stage = Stage::connected(config(), &format!("connect v=5 id=a receive_max=3 {expiry}"));
         let session = &mut stage.session;
-        // The control stream is the first, and stays.
+        // The control stream comes first, and is never closed.
         let mut streams = vec![(StreamId::CONTROL, BytesMut::new())];
         let mut owed = Owed::default();
         let now = Tick(0);

@@ -1,6 +1,8 @@
-//! Runs `scenarios/*.txt`: steps, `----`, and what came of them up to the next empty line.
+//! Runs `scenarios/*.txt`. Each block has steps, then `----`, then the expected output up to the next empty
+//! line.
 //!
-//! With `REVOQ_REWRITE=1` in the environment the files are rewritten with what came; the diff is then reviewed.
+//! With `REVOQ_REWRITE=1` in the environment, the files are rewritten with the actual output. Review the diff
+//! afterwards.
 
 #![expect(clippy::disallowed_methods, reason = "the fence is for the library; scenarios are files")]
 
@@ -34,7 +36,7 @@ fn scenarios_come_out_as_written() {
     assert!(wrong.is_empty(), "set {REWRITE}=1 to accept:\n{}", wrong.join("\n"));
 }
 
-/// A session that went to another broker node, as plain data, goes on there as it would have where it was.
+/// A session that is serialized and moved to another broker node behaves as it would on the original node.
 #[test]
 fn clients_may_come_back_elsewhere() {
     for path in files() {
@@ -53,7 +55,8 @@ fn files() -> Vec<PathBuf> {
     files
 }
 
-/// The same file with the outcome of this run. Comment lines start with `#`; `new` begins a connection.
+/// Returns the scenario with the output of this run. Comment lines start with `#`, and `new` starts a
+/// connection.
 fn play(text: &str, roams: bool) -> String {
     let mut out = String::new();
     let mut stage = Stage::new(Config::default());

@@ -8,7 +8,7 @@ use revoq_mqtt::{
 };
 use revoq_session::{Cause, CloseReason, ConnectRequest, Message, Output, Progress};
 
-/// An output, without its token.
+/// Formats an output, without its token.
 pub(crate) fn output(output: &Output) -> String {
     match output {
         Output::Authenticate(request) => {
@@ -98,7 +98,7 @@ fn message(message: &Message) -> String {
     line
 }
 
-/// A packet that was written to the client.
+/// Formats a packet that was written to the client.
 pub(crate) fn packet(packet: &Packet, version: Version) -> String {
     let v5 = version.is_v5();
     match packet {
@@ -194,7 +194,7 @@ fn hex(code: ReasonCode) -> String {
     format!("{:02x}", code.code())
 }
 
-/// Long payloads by their length.
+/// Formats a payload, or only its length if it is long.
 fn text(payload: &[u8]) -> String {
     if payload.len() > 32 {
         return format!("<{} bytes>", payload.len());

@@ -1,5 +1,5 @@
-//! A session with a driver that does nothing by itself: each line of a scenario is a step of the client or of the
-//! driver, and what comes out is told as text.
+//! A session with a scripted driver. Each line of a scenario is a step of the client or the driver, and the
+//! results are reported as text.
 
 use std::sync::Arc;
 
@@ -18,21 +18,21 @@ use crate::show;
 pub(crate) struct Stage {
     pub(crate) session: Session,
     pub(crate) now: Tick,
-    /// By which the client reads what is written.
+    /// The protocol version with which the client decodes packets.
     pub(crate) version: Version,
     input: BytesMut,
     tokens: Vec<PublishToken>,
     told: Vec<String>,
-    /// The client doesn't read: what is written stays where it is.
+    /// Whether the client has stopped reading, so that output stays in the write buffer.
     stalled: bool,
-    /// The router has each message at once.
+    /// Whether the router accepts each message immediately.
     prompt: bool,
     config: Arc<Config>,
-    /// Of a client that is away.
+    /// The session state while the client is offline.
     away: Option<Box<SessionState>>,
-    /// Where clients come back: on the broker node where they were, or on another.
+    /// Whether clients reconnect to a different broker node.
     pub(crate) roams: bool,
-    /// `stream=1` is the first of them.
+    /// The data streams. `stream=1` is the first.
     streams: Vec<DataStream>,
 }
 
@@ -61,7 +61,7 @@ impl Stage {
         }
     }
 
-    /// A stage whose client is let in.
+    /// Creates a stage whose client has been accepted.
     pub(crate) fn connected(config: Config, connect: &str) -> Stage {
         let mut stage = Stage::new(config);
         stage.run(connect);
@@ -72,7 +72,7 @@ impl Stage {
         stage
     }
 
-    /// Takes a step and tells what came of it.
+    /// Runs a step, and returns its output.
     pub(crate) fn run(&mut self, text: &str) -> Vec<String> {
         let line = Line::parse(text);
         match line.packet() {
@@ -83,7 +83,7 @@ impl Stage {
         std::mem::take(&mut self.told)
     }
 
-    /// The client sends these bytes.
+    /// Sends raw bytes from the client.
     pub(crate) fn run_bytes(&mut self, bytes: &[u8]) -> Vec<String> {
         self.input.extend_from_slice(bytes);
         self.drain();
@@ -195,7 +195,7 @@ impl Stage {
         self.session.handle_authentication(self.now, answer);
     }
 
-    /// A message from another client, published `age=` milliseconds ago.
+    /// Delivers a message from another client, published `age=` milliseconds ago.
     fn deliver(&mut self, line: &Line<'_>) {
         let stream = self.stream(line);
         let received = Tick(self.now.0 - line.value::<u64>("age").unwrap_or(0));
@@ -228,7 +228,7 @@ impl Stage {
         }
     }
 
-    /// The driver's loop of the contract.
+    /// Runs the driver loop from the `Session` contract.
     fn drain(&mut self) {
         self.drain_outputs();
         self.write();
@@ -285,7 +285,7 @@ impl Stage {
         }
     }
 
-    /// Of the control stream after `>`, of a data stream after its number.
+    /// Records written packets, prefixed with `>` and, on a data stream, the stream's number.
     fn tell_written(&mut self, stream: &str, mut written: Bytes) {
         while !written.is_empty() {
             let Ok(Peek::Frame(total)) = peek(&written, u32::MAX) else {
@@ -297,13 +297,13 @@ impl Stage {
     }
 }
 
-/// The state of a session as another broker node gets it.
+/// Round-trips the session state through the wire format, as for a transfer to another broker node.
 fn sent_elsewhere(state: Box<SessionState>) -> Box<SessionState> {
     let (mut kept, epoch) = (KeptSession::from(*state), Epoch(1_766_000_000_000));
     let mut bytes = BytesMut::new();
     kept.encode(epoch, &mut bytes);
     let mut came = KeptSession::decode(&mut bytes.freeze(), epoch).expect("it was encoded");
-    // Who reads the log knows the positions.
+    // Positions are not encoded, because the reader of the log knows them.
     for (came, kept) in deliveries(&mut came).zip(deliveries(&mut kept)) {
         if let Some(position) = kept.position() {
             *came = came.clone().stored(position);
