@@ -1,4 +1,5 @@
-//! From CONNECT to the verdict: who it is, then register, then decide, then claim the client id.
+//! Admission of a CONNECT: authenticate the client, register it, check it against the view, then claim its
+//! client ID.
 
 use std::time::Duration;
 
@@ -18,18 +19,19 @@ use crate::messages::sessions::Busy;
 use crate::messages::shard::{NotHeld, Wish};
 use crate::transport::{Arrival, Evidence};
 
-/// This node hears of a change of credentials within this time, or has no lease for long.
+/// How long to wait for a credential change to reach this node. A node that takes longer soon loses its
+/// lease.
 const NEWS_WITHIN: Duration = Duration::from_secs(1);
 const NEWS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Why a client is not let in, for CONNACK.
+/// The reason for rejecting a client, reported in CONNACK.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Refused {
     pub(super) reason: ReasonCode,
     pub(super) text: String,
-    /// The client is told no more than stands before the semicolon.
+    /// Whether `text` ends in advice for the operator. The client only sees the text before the semicolon.
     has_remedy: bool,
-    /// What the client is known to be.
+    /// The client's device, if known.
     device: Option<(TenantName, DeviceName)>,
 }
 
@@ -38,7 +40,7 @@ impl Refused {
         Refused { reason, text: text.into(), has_remedy: false, device: None }
     }
 
-    /// What the operator can do about it stands behind a semicolon.
+    /// Creates a rejection whose text has advice for the operator after a semicolon.
     fn with_remedy(text: String) -> Refused {
         Refused { has_remedy: true, ..Refused::new(ReasonCode::NotAuthorized, text) }
     }
@@ -57,17 +59,19 @@ impl From<Refused> for Admission {
     }
 }
 
-/// A client that is let in.
+/// An accepted client.
 pub(super) struct Admitted {
     pub(super) registered: Registered,
     pub(super) subscriptions: Subscriptions,
-    /// The changes of policies up to which its rights are.
+    /// The policy change count at which the client's rights were evaluated.
     pub(super) judged: u64,
     pub(super) accept: Accept,
 }
 
-/// Decides about a client, and what it said. When this returns `Ok`, the client is registered, allowed by a view that is
-/// newer than its registration, and holds its client id. `who` is the device that it is known to be, also where it is refused.
+/// Authenticates and admits a client.
+///
+/// On success, the client is registered, is allowed by a view loaded after its registration, and holds its
+/// client ID. `who` is set to the client's device if that is known, even if the client is rejected.
 pub(super) async fn admit(
     server: &Server,
     arrival: &Arrival,
@@ -89,7 +93,7 @@ pub(super) async fn admit(
         principal = said.beside(principal, request.client_id.as_ref())?;
     }
     let assigned = request.client_id.is_none().then(new_client_id).transpose()?;
-    // Of its own: the slice would keep the whole CONNECT in memory.
+    // Copy the ID, because a slice would keep the whole CONNECT packet in memory.
     let client_id = request.client_id.as_ref().map(ClientId::detached).or_else(|| assigned.clone());
     let client_id =
         client_id.ok_or_else(|| Refused::new(ReasonCode::ClientIdentifierNotValid, "no client id"))?;
@@ -104,7 +108,8 @@ pub(super) async fn admit(
         outlives: request.session_expiry_s > 0,
         keeping: access.view.load().settings().sessions,
     });
-    // Only now: an event that this view does not have yet will find the connection in the registry.
+    // Check only after registering, so that any event missing from this view finds the connection in the
+    // registry.
     let revision = decide(server, &registered)?;
     let entry = registered.entry();
     let rights = access.rights(&entry.principal, &entry.client_id, now.boot).await;
@@ -120,7 +125,7 @@ pub(super) async fn admit(
         }
         Keeping::Replicated => claim_logged(server, &registered, request, revision, rights).await?,
     };
-    // One that was denied while its client id was claimed is not let in.
+    // A client that was denied while it claimed its client ID is not accepted, so it does not count as usage.
     if registered.entry().gate.is_open() {
         access.usage.note(&registered.entry().principal, now.boot);
     }
@@ -147,8 +152,8 @@ fn busy() -> Refused {
     Refused::new(ReasonCode::ServerBusy, "the connection before has not ended yet")
 }
 
-/// Claims the client id in the replicated log. Where that knows of a change of credentials which this node has not heard of, the
-/// client is judged again, once.
+/// Claims the client ID in the message log. If the log knows of a credential change that this node has not
+/// yet received, re-evaluates the client and retries once.
 async fn claim_logged(
     server: &Server,
     registered: &Registered,
@@ -187,9 +192,9 @@ async fn claim_logged(
     })
 }
 
-/// The revision of credentials by which the client is let in.
+/// Checks the client against the current view, and returns the revision that allowed it.
 fn decide(server: &Server, registered: &Registered) -> Result<u64, Refused> {
-    // Read anew: the process may have been stopped since the registration, beyond its lease.
+    // Read the clock again: since registration, the process may have been suspended beyond its lease.
     let now = clock::now();
     check_service(server, now)?;
     let entry = registered.entry();
@@ -205,7 +210,7 @@ fn decide(server: &Server, registered: &Registered) -> Result<u64, Refused> {
     }
 }
 
-/// Who a client is by the handshake of its transport.
+/// Identifies a client from its transport handshake.
 pub(super) async fn principal(access: &Access, evidence: &Evidence) -> Result<Principal, Refused> {
     let (fingerprint, not_after, candidate) = match evidence {
         Evidence::Anonymous => {
@@ -218,8 +223,8 @@ pub(super) async fn principal(access: &Access, evidence: &Evidence) -> Result<Pr
         Evidence::Vouched(principal) => return Ok(principal.clone()),
         Evidence::Leaf { fingerprint, not_after, candidate } => (*fingerprint, *not_after, candidate),
     };
-    // What is known to be denied costs no look-up: refused clients come back at once and for ever. One that may wait for
-    // approval costs one, whose answer is kept.
+    // Skip the lookup for a certificate that is known to be denied, because rejected clients retry
+    // immediately and indefinitely. One that may be awaiting approval needs a lookup, whose result is cached.
     if let Some(denial) = access.view.load().denied(&fingerprint)
         && (denial.state != State::Suspended || candidate.is_none())
     {
@@ -249,7 +254,7 @@ fn denied(state: State) -> Refused {
     Refused::denied(Cause::Certificate(state))
 }
 
-/// For a client that leaves its id to the server, MQTT 5.0 section 3.1.3.1.
+/// Generates an ID for a client that lets the server assign one (MQTT 5.0 section 3.1.3.1).
 pub(super) fn new_client_id() -> Result<ClientId, Refused> {
     let id = format!("revoq-{:032x}", rand::random::<u128>());
     ClientId::try_from(Bytes::from(id))

@@ -1,5 +1,5 @@
-//! Answers to the client that are given later, because something on another node must come first. Everything else goes on
-//! meanwhile; PUBACK packets leave in the order of their messages all the same.
+//! Responses to the client that are deferred until another node has acted. Other processing continues in the
+//! meantime, and PUBACK packets are still sent in message order.
 
 use std::task::{Context, Poll};
 
@@ -12,30 +12,30 @@ use super::Connection;
 use super::run::Progress;
 use crate::clock::{self, Now};
 
-/// What the session is told.
+/// A result to pass to the session.
 pub(super) enum Answer {
     Published(PublishToken, ReasonCode),
-    /// With the filters that are to be taken back, because the replicated log refused them.
+    /// Includes the filters to roll back because the message log rejected them.
     Subscribed(StreamId, PacketId, Vec<ReasonCode>, Vec<TopicFilter>),
     Unsubscribed(StreamId, PacketId, Vec<ReasonCode>),
-    /// The log knows under which identifiers these messages are sent, ...
+    /// The log has recorded the packet identifiers for these outgoing messages.
     Sending(Vec<PacketId>),
-    /// ... and that the client has them.
+    /// The log has recorded that the client received these messages.
     Received(Vec<PacketId>),
-    /// The log has forgotten what the client published under these.
+    /// The log has released the packet identifiers of these incoming messages.
     Released(Vec<PacketId>),
 }
 
-/// An answer, and what it waits for.
+/// A deferred response.
 pub(super) enum Delayed {
-    /// Other nodes are to know something. The answer is taken when it is given.
+    /// Waits until other nodes have been notified. The response is taken out on delivery.
     After(BoxFuture<'static, ()>, Option<Answer>),
-    /// The replicated log decides. `None`: there is no answer, because the connection is over.
+    /// Waits for the message log's result. The future yields `None` if the connection has ended.
     Logged { answer: BoxFuture<'static, Option<Answer>>, is_suback: bool },
 }
 
 impl Delayed {
-    /// What the replicated log decides, but for SUBACK.
+    /// Creates a response, other than SUBACK, that depends on the message log.
     pub(super) fn logged(answer: BoxFuture<'static, Option<Answer>>) -> Delayed {
         Delayed::Logged { answer, is_suback: false }
     }
@@ -56,7 +56,7 @@ impl Delayed {
 }
 
 impl Connection {
-    /// Gives an answer now, or after `until`.
+    /// Delivers a response immediately, or once `until` completes.
     pub(super) fn answer(&mut self, now: Now, answer: Answer, until: Option<BoxFuture<'static, ()>>) {
         match until {
             None => self.give(now, answer),
@@ -89,13 +89,13 @@ impl Connection {
         }
     }
 
-    /// Whether a SUBACK waits. What was retained comes after it, as it does where no other node must be told: devices know the answer
-    /// by being the next packet.
+    /// Returns whether a SUBACK is pending. Retained messages must follow it, as they do when no other node
+    /// has to be notified, because devices expect the SUBACK to be the next packet.
     pub(super) fn owes_suback(&self) -> bool {
         self.answers.iter().any(Delayed::is_suback)
     }
 
-    /// Gives the answers that have waited long enough.
+    /// Delivers the responses that are ready.
     pub(super) fn poll_answers(&mut self, cx: &mut Context<'_>, now: Now) -> Progress {
         if self.answers.is_empty() {
             return false;
@@ -113,7 +113,7 @@ impl Connection {
         });
         let is_progress = answers.len() < before;
         if !answers.is_empty() {
-            // What was given may have asked for more.
+            // Delivering a response may have queued more.
             answers.append(&mut self.answers);
             self.answers = answers;
         }

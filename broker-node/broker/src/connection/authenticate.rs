@@ -1,5 +1,5 @@
-//! Enhanced authentication by SCRAM-SHA-256: of a client that connects, and of one that is let in and authenticates
-//! again. The password is looked up meanwhile, and everything else goes on.
+//! Enhanced authentication with SCRAM-SHA-256, on connect and on re-authentication. The password lookup does
+//! not block other processing.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -24,37 +24,37 @@ use crate::clock::{self, Now};
 use crate::scram::{self, ClientFirst};
 use crate::transport::{Arrival, network};
 
-/// Bytes of our part of the nonce.
+/// The length of the server's part of the nonce.
 const NONCE_BYTES: usize = 18;
 
-/// A client within enhanced authentication.
+/// The state of an enhanced authentication exchange.
 pub(super) struct Authentication {
     client_id: Option<ClientId>,
     stage: Stage,
 }
 
-/// How far it has come.
+/// The stage that the exchange has reached.
 enum Stage {
     LookingUp(BoxFuture<'static, Result<Challenged, Refused>>),
     Challenged(Challenged),
-    /// With the server's last message.
+    /// Includes the server-final message.
     Proven(KnownPassword, Bytes),
-    /// And whose the username is, where it is known.
+    /// Includes the device that the username belongs to, if known.
     Refused(Refused, Option<(TenantName, DeviceName)>),
 }
 
-/// The challenge is made.
+/// An exchange whose challenge has been generated.
 struct Challenged {
     scram: scram::Exchange,
     challenge: Bytes,
     password: Arc<FoundPassword>,
 }
 
-/// Where a username belongs that names no tenant.
+/// The default tenant for a username that does not specify one.
 enum Home {
-    /// To the tenant of the client, once it is let in, ...
+    /// After admission: the client's tenant.
     Tenant(TenantName),
-    /// ... and before to that of its certificate.
+    /// Before admission: the tenant of the client's certificate.
     Arrival(Arc<Arrival>),
 }
 
@@ -77,7 +77,7 @@ impl Connection {
         self.enter(now, request.client_id, stage);
     }
 
-    /// Answers the client, unless it has to wait.
+    /// Enters `stage` and responds to the client, unless a lookup is pending.
     fn enter(&mut self, now: Now, client_id: Option<ClientId>, stage: Stage) {
         let answer = match &stage {
             Stage::LookingUp(_) => None,
@@ -87,7 +87,7 @@ impl Connection {
             Stage::Proven(_, proof) => Some(AuthenticationAnswer::Success(Some(proof.clone()))),
             Stage::Refused(refused, _) => Some(AuthenticationAnswer::Failure(refused.reason)),
         };
-        // Of a client that is let in already, nobody asks for it.
+        // After a re-authentication, nothing consumes the result.
         let is_done = self.attached.is_some() && matches!(stage, Stage::Proven(..));
         self.authentication = (!is_done).then(|| Box::new(Authentication { client_id, stage }));
         if let Some(answer) = answer {
@@ -117,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// Whose password the client proves, and the server's last message.
+    /// Verifies the client's proof, and returns the password record and the server-final message.
     fn prove(
         &self,
         now: Now,
@@ -126,7 +126,7 @@ impl Connection {
     ) -> Result<(KnownPassword, Bytes), Refused> {
         let authentications = &self.server.metrics.authentications;
         let known = challenged.password.known.clone();
-        // Names without a password cost the same.
+        // Verify first, so that unknown usernames take the same time.
         let proof = challenged.verify(data);
         let Some(known) = known else {
             authentications.unknown.inc();
@@ -141,7 +141,7 @@ impl Connection {
                 "its password is a hash of mosquitto, which SCRAM-SHA-256 cannot use; set it anew",
             ));
         }
-        // Who a client is that was let in does not change: the registry has it by that.
+        // An accepted client cannot change its identity, because the registry indexes it by that identity.
         let principal = self.attached.as_ref().map(|attached| &attached.registered.entry().principal);
         let own = principal.map(|principal| principal.secret.map(|secret| secret.fingerprint));
         if own.is_some_and(|own| own != Some(known.fingerprint)) {
@@ -150,7 +150,7 @@ impl Connection {
         let address = self.address().ok_or_else(|| unproven("it is being decided about already"))?;
         let network = network(address.ip());
         let judged = self.server.access.proofs.judge(known.fingerprint, proof.is_some(), network, now.boot);
-        // The same reason code for all: it does not tell which usernames are known.
+        // Use one reason code for all failures, so as not to reveal which usernames exist.
         login::judged(&self.server, judged).map_err(|refused| unproven(&refused.text))?;
         if let Some(principal) = principal {
             self.server.access.usage.note(principal, now.boot);
@@ -158,7 +158,7 @@ impl Connection {
         Ok((known, proof.ok_or_else(|| unproven("wrong password"))?))
     }
 
-    /// True if a look-up came to its end.
+    /// Returns `true` if a password lookup completed.
     pub(super) fn poll_authentication(&mut self, cx: &mut Context<'_>, now: Now) -> bool {
         let Some(authentication) = self.authentication.as_deref_mut() else { return false };
         let Stage::LookingUp(looking_up) = &mut authentication.stage else { return false };
@@ -175,8 +175,8 @@ impl Connection {
         true
     }
 
-    /// Tells the operator of a client that is refused before anybody decides about its CONNECT, or that does not authenticate
-    /// again.
+    /// Reports to the operator a client that was rejected before admission, or that failed to
+    /// re-authenticate.
     pub(super) fn tell_unauthenticated(&mut self, cause: &Cause) {
         let is_under_way = self.arrival.is_some() && self.authentication.is_some();
         let text = match cause {
@@ -187,7 +187,7 @@ impl Connection {
             Cause::Failed(error) if is_under_way => error.to_string(),
             _ => return,
         };
-        // Of a client that was decided about, the operator knows.
+        // A client that was rejected by admission has already been reported.
         let Some(address) = self.address() else { return };
         let Some(authentication) = self.authentication.take() else {
             return self.tell(address, None, &text, None);
@@ -201,7 +201,7 @@ impl Connection {
         self.tell(address, client_id.as_ref(), &text, device);
     }
 
-    /// `None` while it is decided whether the client is let in, and where it is not.
+    /// Returns the client's address, or `None` during admission and after a rejection.
     fn address(&self) -> Option<SocketAddr> {
         match (&self.arrival, &self.attached) {
             (Some(arrival), _) => Some(arrival.address),
@@ -212,7 +212,7 @@ impl Connection {
 }
 
 impl Challenged {
-    /// The server's last message, if the client's proves the password.
+    /// Returns the server-final message if the client's proof is valid.
     fn verify(self, last: &[u8]) -> Option<Bytes> {
         let nobodys = [0; 32];
         let (stored_key, server_key) = match self.password.known.as_ref().map(|known| &known.verifier) {
@@ -227,7 +227,7 @@ fn unproven(text: &str) -> Refused {
     Refused::new(ReasonCode::NotAuthorized, text)
 }
 
-/// Makes the challenge for a client's first message, which was found to be sound.
+/// Looks up the password and builds the challenge for a client-first message that has already been validated.
 async fn look_up(access: Arc<Access>, home: Home, data: Bytes) -> Result<Challenged, Refused> {
     let first = ClientFirst::parse(&data).ok_or_else(|| unproven("malformed message"))?;
     let password = match name(&access, home, &first.username).await {
@@ -245,13 +245,13 @@ async fn look_up(access: Arc<Access>, home: Home, data: Bytes) -> Result<Challen
     Ok(Challenged { scram, challenge, password })
 }
 
-/// `tenant/username`, or a username of the tenant at home; `None` for what cannot be one.
+/// Parses `tenant/username`, or a bare username in the default tenant. Returns `None` if the name is invalid.
 async fn name(access: &Access, home: Home, text: &str) -> Option<(TenantName, Username)> {
     let home = match home {
-        // It names one itself.
+        // The name includes its tenant.
         _ if text.contains('/') => TenantName::default(),
         Home::Tenant(tenant) => tenant,
-        // Whoever shows what is not accepted is refused in the end.
+        // A client whose certificate is not accepted is rejected later, by admission.
         Home::Arrival(arrival) => {
             let shown = principal(access, &arrival.evidence).await;
             shown.map_or_else(|_| TenantName::default(), |principal| principal.tenant)

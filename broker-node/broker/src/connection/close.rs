@@ -1,4 +1,4 @@
-//! The end of a connection: first out of everything that is shared, then the closing words, within a deadline.
+//! Connection shutdown: detach from all shared state, then send the final packet within a deadline.
 
 use std::future::poll_fn;
 use std::io;
@@ -14,7 +14,7 @@ use crate::access::Shut;
 use crate::clock;
 
 impl Connection {
-    /// Closes, within the deadline. After that the socket only needs to be dropped.
+    /// Closes the connection within the deadline. Afterwards, the socket only needs to be dropped.
     pub(super) async fn close(&mut self, event: Event) {
         let event = self.hear_last_words(event).await;
         let why = match &event {
@@ -43,8 +43,8 @@ impl Connection {
         }
     }
 
-    /// Nothing of the session leaves any more but the closing word. Half a packet that has left already stays half:
-    /// the closing word cannot follow it.
+    /// Stops all session output except the final packet. A partially written packet stays truncated, and then
+    /// the final packet cannot be sent.
     fn cut(&mut self, why: Shut) -> Option<CloseReason> {
         if let Some(streams) = self.stream.take_data_streams() {
             streams.reset();
@@ -74,7 +74,8 @@ impl Connection {
         }
     }
 
-    /// What a client is told whose gate was shut. Where there is another server, a node that ends names it.
+    /// Returns the reason code for a client whose gate was shut. A draining node refers the client to another
+    /// server, if one is configured.
     fn reason_code(&self, why: Shut) -> ReasonCode {
         match why {
             Shut::Draining if self.server.session_config.server_reference.is_some() => {
@@ -84,12 +85,13 @@ impl Connection {
         }
     }
 
-    /// Takes the client out of registry and router, or leaves its session there; publishes its will, or lets it wait.
+    /// Removes the client from the registry and router, or leaves its persistent session there. Publishes or
+    /// schedules its will.
     fn detach(&mut self, reason: Option<CloseReason>, why: Option<Shut>) {
         self.end_log();
         let Some(Attached { registered, subscriptions, .. }) = self.attached.take() else { return };
         let entry = registered.entry();
-        // Also after an orderly end: what is posted from now on would wait for nobody.
+        // Shut the gate after a clean disconnect too, because nothing would read messages posted from now on.
         entry.gate.shut(Shut::Ordered);
         if let Some(mut reason) = reason {
             tracing::debug!(connection = entry.id, cause = ?reason.cause, "connection ended");
@@ -107,8 +109,8 @@ impl Connection {
         self.count_losses();
     }
 
-    /// Writes what is left, ends our direction, and waits for the client to end its own: a socket that is closed over
-    /// unread bytes resets, and the closing word may be lost.
+    /// Writes the remaining bytes, shuts down the write side, and waits for the client to close its side.
+    /// Closing a socket with unread data sends a reset, which may lose the final packet.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             match ready!(self.poll_close_step(cx)) {
@@ -118,10 +120,10 @@ impl Connection {
         }
     }
 
-    /// False: it is done.
+    /// Returns `false` when closing is complete.
     fn poll_close_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         loop {
-            // The closing word stands behind what was on its way already.
+            // The final packet follows any bytes that were already being written.
             if self.unwritten.is_empty() {
                 self.unwritten = std::mem::take(self.session.write_buffer());
             }

@@ -1,4 +1,4 @@
-//! Clients that show nothing, and say who they are by the topic of their first packet: it has their token.
+//! Clients that connect without credentials and authenticate with a token in the topic of their first packet.
 
 use std::future::poll_fn;
 
@@ -10,7 +10,8 @@ use crate::clock;
 use crate::transport::{Arrival, Evidence, TopicToken};
 
 impl Connection {
-    /// Does the client show nothing? While the node lets nobody in, it is told so in CONNACK like everybody.
+    /// Returns whether the client presented no credentials. Returns `false` while the node accepts no new
+    /// clients, so that the client gets the usual rejection in CONNACK.
     pub(super) fn is_nobody(&self, arrival: &Arrival, request: &ConnectRequest) -> bool {
         let is_silent = request.username.as_ref().is_none_or(|username| username.as_str().is_empty())
             && request.password.is_none()
@@ -20,14 +21,15 @@ impl Connection {
             && self.server.access.serves_new(clock::now())
     }
 
-    /// Answers the client, and waits for its first topic. It was told that it has no session: `request` says so from now on.
+    /// Sends CONNACK and waits for the client's first topic. The CONNACK reports no existing session, so
+    /// `request` is changed to a clean start.
     pub(super) async fn introduce(
         &mut self,
         request: &mut ConnectRequest,
         form: &TopicToken,
     ) -> Result<Saying, Event> {
         if request.client_id.is_none() {
-            // Without one, the session refuses the client.
+            // If no ID can be generated, the session rejects the client.
             request.client_id = admission::new_client_id().ok();
         }
         request.clean_start = true;

@@ -1,5 +1,5 @@
-//! What a client sent before its connection ended, and nobody has read yet. A DISCONNECT among it decides about the will and
-//! the session.
+//! Drains the input that a client sent before its connection ended. A DISCONNECT in that input determines
+//! what happens to the will and the session.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,16 +12,17 @@ use super::{Connection, Event};
 use crate::access::Shut;
 use crate::clock;
 
-/// They are over when nothing has come for so long: a balancer, or another thread of ours, may still be passing them on.
+/// Draining ends after this long without input. A load balancer or another broker thread may still be
+/// forwarding data.
 const QUIET: Duration = Duration::from_millis(10);
-/// They last no longer than this, because the client's next connection waits for their end, ...
+/// The time limit for draining, which the client's next connection has to wait for.
 const TIME_MAX: Duration = Duration::from_millis(250);
-/// ... and are no more than this, bytes.
+/// The maximum number of bytes to drain.
 const BYTES_MAX: u32 = 1024 * 1024;
 
 impl Connection {
-    /// Handles what the client sent before another connection took its place, or before nothing could be written any more, and
-    /// says how the connection ended in the light of that. Where its credential has ended, nothing more is handled.
+    /// Processes what the client sent before a takeover or a write failure, and returns the event that then
+    /// ends the connection. Nothing more is processed if the client's credential is no longer valid.
     pub(super) async fn hear_last_words(&mut self, event: Event) -> Event {
         let may_speak = matches!(event, Event::Shut(Shut::TakenOver) | Event::Broken);
         if !may_speak || self.attached.is_none() {
@@ -38,7 +39,7 @@ impl Connection {
         self.drain_outputs(now).unwrap_or(event)
     }
 
-    /// Until something ends the session, or the client has no more to say.
+    /// Reads until an event ends the session or the client has no more input.
     async fn listen(&mut self) -> Option<Event> {
         let end = Instant::now() + TIME_MAX;
         loop {
@@ -47,7 +48,7 @@ impl Connection {
             if let Ok(event) = timeout_at(quiet, poll_fn(|cx| self.poll(cx))).await {
                 return Some(event);
             }
-            // A client that publishes faster than it may is read on a little later.
+            // A rate-limited client still has input, which is read after a short delay.
             let is_over = self.last_words == before && self.session.wants_bytes();
             if is_over || Instant::now() >= end {
                 return None;
@@ -55,7 +56,7 @@ impl Connection {
         }
     }
 
-    /// Is what the client sent before its gate was shut still handled?
+    /// Returns whether input sent before the gate was shut is still processed.
     pub(super) fn hears_last_words(&self, why: Shut) -> bool {
         self.last_words > 0 && why == Shut::TakenOver
     }

@@ -1,4 +1,5 @@
-//! A client whose session is in the replicated log: what it publishes there, and what waits for it there.
+//! Clients whose sessions are in the message log: publishing to the log, and delivering queued messages from
+//! it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,21 +19,25 @@ use crate::clock::{self, Now};
 use crate::messages::shard::{Held, Logged, Outflow, RetainedPage, Verdict};
 use crate::messages::{Publisher, Subscriptions, position_of};
 
-/// How often the log is told what is done with, milliseconds: so much is repeated when this node dies.
+/// How often delivery progress is reported to the log, in milliseconds. Unreported messages are redelivered
+/// if this node crashes.
 const REPORT_INTERVAL: u64 = 200;
-/// Stored messages that the session may have in hand although they cannot leave at once: with QoS 2 the log is asked for each.
+/// The maximum number of stored messages handed to the session when they cannot be sent immediately. At QoS
+/// 2, each one needs a request to the log.
 const IN_HAND_MAX: usize = 64;
 
-/// Topics that are remembered while retained messages are read. What is beyond may come in another order.
+/// The maximum number of topics tracked while retained messages are read. Messages on further topics may be
+/// reordered.
 const NEWEST_MAX: usize = 10_000;
 
-/// Where the last message of each topic stands that went to the client while retained messages are read: one that was published
-/// meanwhile comes by another way than those that are read, and an older one must not follow a newer one.
+/// The log position of the last message delivered on each topic while retained messages are being read.
+/// Messages published in the meantime take a different path, and an older message must not follow a newer
+/// one.
 #[derive(Default)]
 struct Newest(HashMap<u64, Position>);
 
 impl Newest {
-    /// Whether a message is newer than the last one of its topic.
+    /// Returns whether a message is newer than the last one on its topic, and if so records it.
     fn pass(&mut self, message: &Message, position: Position) -> bool {
         let topic = stable_hash(message.topic().as_bytes());
         let has_room = self.0.len() < NEWEST_MAX;
@@ -46,32 +51,32 @@ impl Newest {
     }
 }
 
-/// What the connection of such a client has beside the others.
+/// Additional connection state for a client whose session is in the message log.
 #[derive(Default)]
 pub(super) struct LogSide {
     outflow: Outflow,
-    /// Resolves when the log takes more.
+    /// Resolves when the log has capacity again.
     room: Option<oneshot::Receiver<()>>,
-    /// The client was not read the last time, because of the log.
+    /// Whether the last read was skipped because of backpressure from the log.
     is_held_back: bool,
-    /// The next messages for the client are being read.
+    /// The pending read of the next page of queued messages.
     page: Option<BoxFuture<'static, ()>>,
-    /// Retained messages for a subscription are being read.
+    /// The pending read of retained messages for a subscription.
     retained: Option<BoxFuture<'static, RetainedPage>>,
-    /// Those that were read are on their way into the session's queue.
+    /// Resolves once the retained messages that were read have reached the session's queue.
     fetched: Option<BoxFuture<'static, ()>>,
-    /// Present while retained messages are to be read.
+    /// Present while retained messages remain to be read.
     newest: Option<Newest>,
-    /// Stored messages that the session has and that are not done with.
+    /// The number of stored messages that the session holds and has not finished.
     in_hand: usize,
-    /// What the log is still to be told of them, ...
+    /// Delivery progress not yet reported to the log.
     progress: Progress,
-    /// ... and when, boot clock milliseconds.
+    /// When the next report is due, in milliseconds on the boot clock.
     report_at: Option<u64>,
 }
 
 impl LogSide {
-    /// Takes a message that the client may publish.
+    /// Queues an authorized message for publication.
     pub(super) fn publish(
         &mut self,
         held: &Held,
@@ -82,12 +87,12 @@ impl LogSide {
         self.outflow.push((held, subscriptions.space()), subscriptions.publisher(), message, token);
     }
 
-    /// When the log is to be told something.
+    /// Returns when the next progress report is due.
     pub(super) fn due(&self) -> Option<u64> {
         self.report_at
     }
 
-    /// The connection has ended: what is left goes out all the same.
+    /// Publishes the remaining messages in the background after the connection has ended.
     pub(super) fn finish(self, subscriptions: &Subscriptions) {
         if !self.outflow.is_empty() {
             let (space, from) = (subscriptions.space().clone(), subscriptions.publisher());
@@ -101,14 +106,15 @@ impl Connection {
         self.attached.as_ref()?.subscriptions.held.as_deref()
     }
 
-    /// Whether the client had better not be read, because what it publishes would have to wait.
+    /// Returns whether reading from the client should pause because its messages would have to wait for the
+    /// log.
     #[inline]
     pub(super) fn waits_for_log(&self) -> bool {
         let Some(log) = &self.log else { return false };
         log.outflow.is_long() || self.held().is_some_and(|held| !held.shard().has_room())
     }
 
-    /// Whether the client is not read now because of the log.
+    /// Like `waits_for_log`, but records the result for `was_held_back`.
     #[inline]
     pub(super) fn is_held_back(&mut self) -> bool {
         let waits = self.waits_for_log();
@@ -118,20 +124,20 @@ impl Connection {
         waits
     }
 
-    /// Whether the client was not read the last time that it would have been.
+    /// Returns whether the last read was skipped because of backpressure from the log.
     #[inline]
     pub(super) fn was_held_back(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.is_held_back)
     }
 
-    /// Whether the client publishes a message that the log is to know by its packet identifier.
+    /// Returns whether `output` is a PUBLISH that the log must track by packet identifier.
     #[inline]
     pub(super) fn is_named_in_log(&self, output: &Output) -> bool {
         let Output::Publish { token: Some(token), .. } = output else { return false };
         self.log.is_some() && token.packet_id().is_some()
     }
 
-    /// Does what is to be done between this connection and the log. True if that was anything.
+    /// Drives all work between this connection and the log. Returns `true` if it made progress.
     pub(super) fn poll_log(&mut self, cx: &mut Context<'_>, now: Now) -> bool {
         if self.log.is_none() {
             return false;
@@ -143,7 +149,7 @@ impl Connection {
         published | has_room | fetched
     }
 
-    /// Publishes what may go out, and answers what is known.
+    /// Publishes the messages that are ready, and acknowledges those whose outcome is known.
     fn poll_outflow(&mut self, cx: &mut Context<'_>, now: Now) -> bool {
         let mut any = false;
         loop {
@@ -168,7 +174,7 @@ impl Connection {
         }
     }
 
-    /// The client is read again once the log takes more.
+    /// Returns `true` once the log has capacity again, so that reading can resume.
     fn poll_room(&mut self, cx: &mut Context<'_>) -> bool {
         let (Some(log), Some(Attached { subscriptions, .. })) = (&mut self.log, &self.attached) else {
             return false;
@@ -178,7 +184,7 @@ impl Connection {
             return false;
         }
         let room = log.room.get_or_insert_with(|| shard.until_room());
-        // An error says that there is room.
+        // An error from the channel also signals capacity.
         let is_over = room.poll_unpin(cx).is_ready();
         if is_over {
             log.room = None;
@@ -186,7 +192,7 @@ impl Connection {
         is_over
     }
 
-    /// Hands stored messages to the session as it takes them; when it has all that came, more are read.
+    /// Passes stored messages to the session as it accepts them, and reads another page when they run out.
     fn take_stored(&mut self, cx: &mut Context<'_>, now: Now) -> bool {
         let Some(follower) = self.held().and_then(|held| held.follower().cloned()) else { return false };
         let mut any = false;
@@ -202,7 +208,7 @@ impl Connection {
             if let (Some(newest), Some(position), true) =
                 (&mut log.newest, delivery.position(), delivery.message().retain())
             {
-                // It comes in any case: what the log stores for a session is never left out.
+                // Ignore the result: a message that the log stored for a session is always delivered.
                 newest.pass(delivery.message(), Position(position));
             }
             self.session.handle_delivery(clock::tick(now), &delivery);
@@ -222,7 +228,7 @@ impl Connection {
         any
     }
 
-    /// Retained messages come as the client takes them, after SUBACK.
+    /// Delivers retained messages at the client's pace, after SUBACK.
     fn take_logged_retained(&mut self, cx: &mut Context<'_>, now: Now) -> bool {
         let owes_suback = self.owes_suback();
         let (Some(log), Some(Attached { subscriptions, .. })) = (&mut self.log, &mut self.attached) else {
@@ -256,21 +262,22 @@ impl Connection {
             |(position, delivery): &(Position, Delivery)| newest.pass(delivery.message(), *position);
         let mut deliveries = found.into_iter().filter(is_news).map(|(_, delivery)| delivery).collect();
         if !subscriptions.reads_log() {
-            // At once: the client may subscribe again, and gets the same messages again.
+            // Reset immediately, because a client that subscribes again must get the same messages again.
             log.newest = None;
         }
         self.hand_over(now, &mut deliveries);
         true
     }
 
-    /// Of a topic whose retained message is being read, the last message wins. Whether this one may go to the client.
+    /// Returns whether a message may be delivered. While retained messages are being read, the newest message
+    /// on each topic wins.
     #[inline]
     pub(super) fn is_in_order(&mut self, delivery: &Delivery) -> bool {
         let Some(newest) = self.log.as_mut().and_then(|log| log.newest.as_mut()) else { return true };
         position_of(delivery).is_none_or(|position| newest.pass(delivery.message(), position))
     }
 
-    /// Collects what is done with, and tells the log when it is time.
+    /// Collects delivery progress, and reports it to the log when a report is due.
     pub(super) fn note_progress(&mut self, now: Now) {
         let Progress { finished, completed } = self.session.take_progress();
         let has_dropped = self.held().and_then(Held::follower).is_some_and(|follower| follower.has_dropped());
@@ -287,7 +294,7 @@ impl Connection {
         }
     }
 
-    /// Tells the log what is done with, if anything is.
+    /// Reports any pending delivery progress to the log.
     pub(super) fn report(&mut self) {
         let Some(log) = &mut self.log else { return };
         if log.report_at.take().is_some() {
@@ -298,7 +305,8 @@ impl Connection {
         }
     }
 
-    /// The connection has ended: the log is told how far the session has come, and what the client has published goes out.
+    /// Reports final progress to the log and publishes the client's remaining messages, after the connection
+    /// has ended.
     pub(super) fn end_log(&mut self) {
         if self.log.is_none() {
             return;
@@ -310,9 +318,9 @@ impl Connection {
         }
     }
 
-    /// The log is to know these identifiers before messages of QoS 2 are sent under them.
+    /// Records packet identifiers in the log before QoS 2 messages are sent with them.
     pub(super) fn name(&mut self, now: Now, exchanges: &[(PacketId, u64)]) {
-        // First what is over: an identifier may be used again.
+        // Report completed exchanges first, because their identifiers may be reused.
         self.note_progress(now);
         self.report();
         let Some(logged) = self.held().map(|held| held.send(exchanges)) else { return };
@@ -320,19 +328,19 @@ impl Connection {
         self.answers.push(Delayed::logged(done(logged, Answer::Sending(packet_ids))));
     }
 
-    /// The log is to know that the client has these messages of QoS 2.
+    /// Records in the log that the client has received these QoS 2 messages.
     pub(super) fn note_received(&mut self, packet_ids: Vec<PacketId>) {
         let Some(logged) = self.held().map(|held| held.receive(&packet_ids)) else { return };
         self.answers.push(Delayed::logged(done(logged, Answer::Received(packet_ids))));
     }
 
-    /// The log is to know that the client may use these identifiers for other messages of QoS 2.
+    /// Records in the log that the client may reuse these identifiers for other QoS 2 messages.
     pub(super) fn note_released(&mut self, packet_ids: Vec<PacketId>) {
         let Some(logged) = self.held().and_then(|held| held.forget(&packet_ids)) else { return };
         self.answers.push(Delayed::logged(done(logged, Answer::Released(packet_ids))));
     }
 
-    /// UNSUBACK leaves when the log has answered.
+    /// Sends UNSUBACK once the log has responded.
     pub(super) fn unsubscribed(
         &mut self,
         now: Now,
@@ -354,12 +362,14 @@ impl Connection {
     }
 }
 
-/// An answer that is given when the log has done something. `None`: it has not, because another connection has the session.
+/// Yields `answer` once the log has applied a request, or `None` if it has not because another connection
+/// owns the session.
 fn done(logged: oneshot::Receiver<Logged>, answer: Answer) -> BoxFuture<'static, Option<Answer>> {
     logged.map(|logged| (logged.ok()?.outcome == Outcome::Done).then_some(answer)).boxed()
 }
 
-/// SUBACK, once the log has answered for these filters. What it refuses is to be taken back.
+/// Yields the SUBACK once the log has responded for each filter. Filters that it rejected must be rolled
+/// back.
 pub(super) async fn subscribed(
     (stream, packet_id): (StreamId, PacketId),
     mut reasons: Vec<ReasonCode>,

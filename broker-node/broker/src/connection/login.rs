@@ -1,4 +1,4 @@
-//! Username and password of CONNECT: a password that is right, or a token.
+//! Authentication by the username and password fields of CONNECT, which hold a password or a token.
 
 use revoq_credentials::{Anonymous, Cause, DeviceName, Principal, Secret, SecretKind, TenantName};
 use revoq_mqtt::{ClientId, ReasonCode, Text};
@@ -10,17 +10,17 @@ use crate::access::{KnownPassword, KnownToken, NoAnswer, Proof, User};
 use crate::clock;
 use crate::transport::{Arrival, network};
 
-/// How a client says who it is, beside what it showed in the handshake.
+/// How a client authenticates, in addition to any certificate that it presented.
 pub(super) enum Saying {
-    /// By username and password, if at all.
+    /// With the username and password in CONNECT, if any.
     InConnect,
-    /// By enhanced authentication.
+    /// With enhanced authentication.
     Proven(KnownPassword),
-    /// By the token in the first topic; `None` if that has none.
+    /// With a token in the first topic, or `None` if that topic has no token.
     InTopic(Option<String>),
 }
 
-/// What a client said that holds: whose it is, and who may use it.
+/// A verified password or token, with its owner and any restriction on its use.
 #[derive(Debug)]
 pub(super) struct Said {
     tenant: TenantName,
@@ -47,7 +47,8 @@ impl From<KnownToken> for Said {
 }
 
 impl Said {
-    /// It says who the client is where no certificate does; where one does, both are to say the same.
+    /// Combines this login with the identity from the handshake. Without a certificate, the login identifies
+    /// the client. With one, both must belong to the same device.
     pub(super) fn beside(self, shown: Principal, client_id: Option<&ClientId>) -> Result<Principal, Refused> {
         let Said { tenant, device, secret, client_id: bound } = self;
         let what = match secret.kind {
@@ -66,8 +67,8 @@ impl Said {
     }
 }
 
-/// What a client says in CONNECT, beside what it showed in the handshake. `None`: nothing that counts. What does not hold is
-/// refused; then `who` says whose it is, as far as that is known.
+/// Verifies the credentials in CONNECT. Returns `None` if there are none or they are ignored. If they are
+/// invalid, the client is rejected, and `who` is set to their owner if known.
 pub(super) async fn said(
     server: &Server,
     arrival: &Arrival,
@@ -81,7 +82,7 @@ pub(super) async fn said(
     }
     let username = request.username.as_ref().map(Text::as_str).unwrap_or_default();
     if username.is_empty() {
-        // As with a username that nobody has, it means nothing beside a certificate.
+        // Like an unknown username, a password without a username is ignored if the client has a certificate.
         return match &request.password {
             Some(password) if !password.is_empty() && shown.device.is_none() => {
                 Err(wrong("a password without a username"))
@@ -98,7 +99,7 @@ pub(super) async fn said(
             Ok(Some(known.clone().into()))
         }
         User::Token(known) => Ok(Some(known.clone().into())),
-        // Many clients put something into this field that means nothing to anybody.
+        // Many clients put an arbitrary value in the username field.
         User::Unknown if shown.device.is_some() => Ok(None),
         User::Unknown => {
             server.metrics.authentications.unknown.inc();
@@ -107,7 +108,7 @@ pub(super) async fn said(
     }
 }
 
-/// The token of a topic.
+/// Verifies a token taken from a topic.
 pub(super) async fn token(
     server: &Server,
     token: Option<&str>,
@@ -136,14 +137,15 @@ async fn check(
 ) -> Result<(), Refused> {
     let password = request.password.clone().unwrap_or_default();
     let network = network(arrival.address.ip());
-    // What is known to be denied costs nothing: refused clients come back at once and for ever.
+    // Skip verification for a password that is known to be denied, because rejected clients retry immediately
+    // and indefinitely.
     if let Some(denial) = server.access.view.load().denied(&known.fingerprint) {
         return Err(Refused::denied(Cause::Password(denial.state)));
     }
     judged(server, server.access.proofs.check(known.fingerprint, &known.verifier, &password, network).await)
 }
 
-/// Counts what came of a password.
+/// Counts the outcome of a password check and converts it to a result.
 pub(super) fn judged(server: &Server, proof: Proof) -> Result<(), Refused> {
     let authentications = &server.metrics.authentications;
     match proof {

@@ -1,4 +1,4 @@
-//! One connection from accept to close: a task of its own, which polls both directions.
+//! A client connection, from accept to close. Each connection has one task, which polls both directions.
 
 mod admission;
 mod answers;
@@ -38,7 +38,7 @@ use authenticate::Authentication;
 use logged::LogSide;
 use login::Saying;
 
-/// Serves the clients of a node: what their connections have in common.
+/// The state shared by all client connections of a node.
 pub(crate) struct Server {
     pub(crate) slots: Arc<Slots>,
     pub(crate) handshake: Handshake,
@@ -46,18 +46,18 @@ pub(crate) struct Server {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) session_config: Arc<revoq_session::Config>,
     pub(crate) metrics: Arc<Metrics>,
-    /// One for each connection, and one for each listener.
+    /// Tracks one task per connection and one per listener.
     pub(crate) tasks: TaskTracker,
 }
 
 impl Server {
-    /// Serves a connection to its end, in a task of its own.
+    /// Spawns a task that serves a connection until it ends.
     pub(crate) fn serve(self: &Arc<Server>, entrance: Entrance, slot: Slot) {
         self.tasks.spawn(serve(self.clone(), entrance, slot));
     }
 
-    /// Ends the connection for a denied PUBLISH where the setting says so and the client's version of MQTT has no
-    /// answer that would tell it. Returns whether it did.
+    /// Closes the connection after a denied PUBLISH, if the setting requires it and the client's MQTT version
+    /// cannot report the denial. Returns whether it did.
     fn disconnects_for_publish(&self, entry: &Entry) -> bool {
         let disconnects = self.access.view.load().settings().denied_publish == DeniedPublish::Disconnect;
         let ends = disconnects && !entry.version.is_v5();
@@ -67,7 +67,7 @@ impl Server {
         ends
     }
 
-    /// Nothing passes any more; the connection's own task sees it.
+    /// Shuts the gate, which stops all traffic. The connection's task notices and closes it.
     fn shut(&self, entry: &Entry, why: Shut) {
         if entry.gate.shut(why) {
             self.metrics.cuts.of(why).inc();
@@ -75,69 +75,69 @@ impl Server {
     }
 }
 
-/// A connection whose handshake is done.
+/// A connection that has completed its handshake.
 ///
-/// The state of an idle one is small on purpose: buffers are allocated when there are bytes and dropped when there
-/// are none, the handshake's future is boxed and gone.
+/// An idle connection is deliberately small: buffers exist only while they hold data, and the handshake
+/// future is boxed and has been dropped.
 struct Connection {
     server: Arc<Server>,
     stream: Stream,
     session: Session,
-    /// The start of a packet that is not whole yet.
+    /// The start of an incomplete packet.
     unread: BytesMut,
-    /// Bytes on their way to the client, ...
+    /// Bytes waiting to be written to the client.
     unwritten: BytesMut,
-    /// ... of which some have left: what follows must be their rest.
+    /// Whether part of `unwritten` has been written, in which case the rest must come next.
     is_midway: bool,
     needs_flush: bool,
-    /// A message that is to be acknowledged went to somebody, ...
+    /// Whether a message that needs an acknowledgement was posted to a subscriber.
     has_posted: bool,
-    /// ... and who got it was let go first.
+    /// Whether this task last yielded to let that subscriber run first.
     gave_way: bool,
-    /// The connection has ended, and so many bytes that the client sent before may still be read; else 0.
+    /// How many more bytes may be drained from a connection that has ended. Zero when not draining.
     last_words: u32,
     timer: Option<Timer>,
-    /// From CONNECT on.
+    /// Present once the client is accepted.
     attached: Option<Attached>,
-    /// Until then.
+    /// Present until CONNECT is received.
     arrival: Option<Arc<Arrival>>,
-    /// While the client authenticates.
+    /// Present during enhanced authentication.
     authentication: Option<Box<Authentication>>,
-    /// Answers that wait for other nodes.
+    /// Responses that are waiting for other nodes.
     answers: Vec<Delayed>,
-    /// Present where the client's session is in the replicated log.
+    /// Present if the client's session is in the message log.
     log: Option<Box<LogSide>>,
 }
 
-/// Fires at `at`, boot clock milliseconds.
+/// A timer that fires at `at`, in milliseconds on the boot clock.
 struct Timer {
     at: u64,
-    /// It wakes the connection's task, which has polled it.
+    /// Whether the connection's task has polled the timer and will be woken by it.
     is_armed: bool,
     sleep: Pin<Box<Sleep>>,
 }
 
-/// What a client has that was let in.
+/// The state of an accepted client.
 struct Attached {
     registered: Registered,
     subscriptions: Subscriptions,
-    /// The changes of policies up to which the client's rights are.
+    /// The policy change count at which the client's rights were evaluated.
     judged: u64,
-    /// What new policies want to know of the client.
+    /// A pending lookup of client details that new policies need.
     asked: Option<BoxFuture<'static, Arc<Details>>>,
 }
 
 /// Why the task stopped handling packets.
 enum Event {
-    /// A client wants to be let in.
+    /// The client sent CONNECT.
     Connect(Box<ConnectRequest>),
-    /// A client that was answered already says who it is by this topic.
+    /// A client that has already received CONNACK authenticates with this topic.
     Introduced(String),
-    /// The session ended by itself; its last bytes are to be written.
+    /// The session ended on its own. Its final bytes remain to be written.
     Closed(CloseReason),
-    /// The gate was shut: nothing more passes.
+    /// The gate was shut, so no more traffic passes.
     Shut(Shut),
-    /// Nothing can be written any more. What the client sent before may not be read yet.
+    /// Writing failed. Input that the client sent earlier may still be unread.
     Broken,
 }
 
@@ -152,8 +152,10 @@ async fn serve(server: Arc<Server>, entrance: Entrance, slot: Slot) {
     connection.close(event).await;
 }
 
-/// Handshake, CONNECT and the verdict: a large future, which is gone while the session lives. With an event the
-/// connection has ended already; `None` comes when there was none to speak of.
+/// Runs the handshake, CONNECT and admission. This future is large, and is dropped before the session is
+/// served.
+///
+/// If an event is returned, the connection has already ended. Returns `None` if the handshake failed.
 async fn start(
     server: Arc<Server>,
     entrance: Entrance,
@@ -178,7 +180,7 @@ async fn start(
     let admission = connection.admit(&arrival, &request, saying).await;
     let now = clock::now();
     connection.session.handle_admission(clock::tick(now), admission);
-    // What is left of an earlier connection may be more than the client may have now.
+    // A resumed session may hold subscriptions and messages that the client is no longer authorized for.
     connection.narrow(now);
     Some((connection, None))
 }
@@ -206,7 +208,7 @@ impl Connection {
         }
     }
 
-    /// Tells the operator of a client that is refused, if that is news.
+    /// Records a rejected client for the operator. Repeats are only logged at debug level.
     fn tell(
         &self,
         address: SocketAddr,
@@ -225,7 +227,7 @@ impl Connection {
         }
     }
 
-    /// With enhanced authentication.
+    /// Takes the result of enhanced authentication, if there is one.
     fn take_proven(&mut self) -> Saying {
         let authentication = self.authentication.take();
         authentication

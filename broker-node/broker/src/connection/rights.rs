@@ -1,4 +1,5 @@
-//! A client's rights follow the policies. A change of those only raises a number, which is compared before each step.
+//! Keeps a client's rights in line with the policies. A policy change only increments a counter, which the
+//! connection checks before each step.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -12,10 +13,11 @@ use super::{Attached, Connection, Server};
 use crate::access::{Details, Renewed, Shut};
 use crate::clock::{self, Now};
 
-/// The control plane is asked again after this long. Where it is away for good, lease and grace run out.
+/// The delay between lookup retries. If the control plane stays unavailable, the lease and grace period
+/// expire.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Until there is an answer.
+/// Looks up the client's details, retrying until it succeeds.
 async fn ask(server: Arc<Server>, principal: Principal) -> Arc<Details> {
     loop {
         match server.access.lookups.find_details(&principal, clock::now().boot).await {
@@ -26,14 +28,14 @@ async fn ask(server: Arc<Server>, principal: Principal) -> Arc<Details> {
 }
 
 impl Connection {
-    /// Whether the client's rights are by the policies in force.
+    /// Returns whether the client's rights reflect the current policies.
     #[inline]
     fn is_current(&self) -> bool {
         self.attached.as_ref().is_none_or(|attached| attached.judged == self.server.access.policy_changes())
     }
 
-    /// Brings them up to date. False: the control plane is asked for something, and until it has answered nothing is done for
-    /// the client.
+    /// Brings the client's rights up to date. Returns `false` if that needs a control plane lookup, in which
+    /// case the client is not served until the lookup completes.
     #[inline]
     pub(super) fn is_judged(&mut self, now: Now) -> bool {
         self.is_current() || self.judge(now)
@@ -66,7 +68,7 @@ impl Connection {
         true
     }
 
-    /// Waits for what was asked.
+    /// Waits for the pending details lookup, if any.
     pub(super) fn poll_details(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let Some(Attached { subscriptions, asked, .. }) = &mut self.attached
             && let Some(answer) = asked
@@ -78,12 +80,12 @@ impl Connection {
         Poll::Ready(())
     }
 
-    /// Whether something is asked.
+    /// Returns whether a details lookup is pending.
     pub(super) fn awaits_details(&self) -> bool {
         self.attached.as_ref().is_some_and(|attached| attached.asked.is_some())
     }
 
-    /// Takes from the client what it may not have any more.
+    /// Withdraws the subscriptions and messages that the client is no longer authorized for.
     pub(super) fn narrow(&mut self, now: Now) {
         let Some(Attached { registered, subscriptions, .. }) = &mut self.attached else { return };
         if subscriptions.rights.are_unlimited() {
@@ -93,7 +95,7 @@ impl Connection {
         if !subscriptions.rights.may_connect() {
             return self.server.shut(entry, Shut::Policy);
         }
-        // After this nothing comes any more by what was taken back.
+        // After this, no more messages arrive through the withdrawn subscriptions.
         let filters = subscriptions.narrow();
         let may_have = |delivery: &Delivery| subscriptions.rights.may_have(delivery);
         let mut taken = self.session.handle_withdrawn(clock::tick(now), &filters, &may_have);
@@ -106,11 +108,11 @@ impl Connection {
         }
     }
 
-    /// Gives messages for the client to its session. They were taken before the policies are looked at: what was published after a
-    /// change is never judged by what held before.
+    /// Passes deliveries to the session. They were taken from the mailbox before the policy check, so a
+    /// message published after a policy change is never evaluated against the old policies.
     pub(super) fn hand_over(&mut self, now: Now, deliveries: &mut Vec<Delivery>) {
         while !deliveries.is_empty() && !self.is_current() {
-            // They are judged with all that waits there.
+            // Put them back, so that they are re-evaluated with the rest of the mailbox.
             let Some(attached) = &self.attached else { return };
             attached.registered.entry().mailbox.put_back(deliveries);
             if !self.is_judged(now) {
@@ -125,7 +127,7 @@ impl Connection {
             }
             self.session.handle_delivery(clock::tick(now), &delivery);
             if self.session.is_closed() {
-                // Its queue is full: neither this nor what follows has a place.
+                // The session's queue is full, so this message and all that follow are dropped.
                 self.server.metrics.dropped.inc();
             }
         }

@@ -1,4 +1,5 @@
-//! The loop of a connection: mailbox, socket and timer into the session, and out again.
+//! The connection's event loop, which feeds the mailbox, socket and timer into the session and handles its
+//! output.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -23,30 +24,30 @@ use crate::clock::{self, Now};
 use crate::messages::Added;
 
 const READ_SIZE: usize = 16 * 1024;
-/// Rounds before other tasks get their turn.
+/// The maximum number of rounds before yielding to other tasks.
 const ROUNDS_MAX: u32 = 16;
-/// A timer is looked at again after this long, milliseconds, however far its moment: the wall clock may be moved, and
-/// notAfter is by that.
+/// The longest timer interval, in milliseconds. Later deadlines are rechecked, because notAfter is in
+/// wall-clock time and the wall clock may be adjusted.
 const TIMER_MAX: u64 = 3_600_000;
 
 thread_local! {
-    /// Every read of a thread goes here first, so that idle connections hold no buffer.
+    /// A per-thread buffer for all reads, so that idle connections hold no buffer.
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_SIZE].into());
     static DELIVERIES: RefCell<Vec<Delivery>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Whether a step changed anything, so that another round makes sense.
+/// Whether a step made progress, so that another round is worthwhile.
 pub(super) type Progress = bool;
 
 impl Connection {
-    /// Handles what there is until something must be decided or ends.
+    /// Drives the connection until it needs a decision or ends.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         let polled = self.poll_rounds(cx);
         self.count_losses();
         polled
     }
 
-    /// What the client did not get, as it happens: a session may live for months.
+    /// Counts undelivered messages as they occur, because a session may last for months.
     pub(super) fn count_losses(&mut self) {
         let lost = self.session.take_counters();
         if lost != Counters::default() {
@@ -63,7 +64,7 @@ impl Connection {
     }
 
     fn poll_rounds(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
-        // First register, then look: whatever happens after this wakes the task again.
+        // Register the waker before checking state, so that any later change wakes the task.
         if let Some(attached) = &self.attached {
             attached.registered.entry().gate.register(cx.waker());
         }
@@ -80,7 +81,8 @@ impl Connection {
                 Ok(served) => served,
                 Err(event) => return Poll::Ready(event),
             };
-            // What was not read, or not handled, goes on when what is written makes room: what was read first, before an end is.
+            // Input stalled by backpressure resumes once writing makes room. Handle buffered input first,
+            // before an EOF can be read.
             let mut held = !self.session.wants_bytes();
             if !held
                 && !self.unread.is_empty()
@@ -97,7 +99,7 @@ impl Connection {
                 self.poll_authentication(cx, now) | self.poll_log(cx, now) | self.poll_answers(cx, now);
             held |= !self.session.wants_bytes();
             if read.is_ok() && self.gives_way() {
-                // Behind those that are ready.
+                // Yield to the tasks that are ready.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -124,9 +126,12 @@ impl Connection {
         Poll::Pending
     }
 
-    /// Where one thread serves all, who got a message comes before its publisher is answered: the client's part of it takes
-    /// time, which passes while the answer is written. Every other time only, so that a client that goes on publishing is
-    /// answered too. With several threads another would be woken for it, which costs more than is gained.
+    /// Returns whether to yield so that subscribers run before the publisher is acknowledged.
+    ///
+    /// With one worker thread, this lets the subscribing client process the message while the acknowledgement
+    /// is written. The task yields only every other time, so that a continuous publisher is still
+    /// acknowledged. With several workers, yielding would wake another thread, which costs more than it
+    /// gains.
     fn gives_way(&mut self) -> bool {
         let has_posted = std::mem::take(&mut self.has_posted);
         self.gave_way = !self.gave_way
@@ -136,7 +141,8 @@ impl Connection {
         self.gave_way
     }
 
-    /// Is the gate shut? It is shut here when the packets' own clock says so.
+    /// Returns why the gate is shut, if it is. Shuts it first if the lease and grace period, or the
+    /// credential, have expired by `now`.
     pub(super) fn shut_by(&self, now: Now) -> Option<Shut> {
         let entry = self.attached.as_ref()?.registered.entry();
         let shut = entry.gate.shut_by();
@@ -157,7 +163,7 @@ impl Connection {
     }
 
     fn take_mail(&mut self, now: Now) {
-        // After the end it stays where it is: the session that is kept takes it from there.
+        // Once the session is closed, leave messages in the mailbox for the persistent session to collect.
         if self.session.is_closed() {
             return;
         }
@@ -168,7 +174,7 @@ impl Connection {
         });
     }
 
-    /// Retained messages come as the client takes them: a page, once it has taken the one before.
+    /// Delivers retained messages at the client's pace, reading a page once it has taken the previous one.
     fn take_retained(&mut self, now: Now) -> Progress {
         if self.owes_suback() {
             return false;
@@ -182,7 +188,7 @@ impl Connection {
         })
     }
 
-    /// Whether retained messages have room that had none.
+    /// Returns whether there is now room for pending retained messages.
     pub(super) fn wants_retained(&mut self) -> bool {
         let Some(attached) = self.attached.as_ref().filter(|_| !self.owes_suback()) else { return false };
         attached.subscriptions.awaits_retained(|stream| self.session.wants_stream_deliveries(stream))
@@ -199,8 +205,8 @@ impl Connection {
                 self.session.handle_eof(clock::tick(now));
                 Ok(true)
             }
-            // Once more, so that the task is woken by what comes and needs no round to find that nothing has: mostly
-            // that takes no system call. An end or a fault is found again, after what came before it was handled.
+            // Read again to register the waker without an extra round. This usually needs no system call. An
+            // EOF or error is seen again after the preceding data has been handled.
             Poll::Ready(Ok(_)) => Ok(self.read_once(cx).is_ready()),
         }
     }
@@ -211,7 +217,7 @@ impl Connection {
         read
     }
 
-    /// Feeds what was read, and does what the session says, until neither has anything more.
+    /// Feeds buffered input to the session and handles its output, until both are exhausted.
     pub(super) fn drain_outputs(&mut self, now: Now) -> Option<Event> {
         let mut unread = std::mem::take(&mut self.unread);
         let event = self.drain(now, StreamId::CONTROL, &mut unread);
@@ -219,17 +225,17 @@ impl Connection {
         event
     }
 
-    /// The same for any stream.
+    /// Like `drain_outputs`, but for any stream.
     pub(super) fn drain(&mut self, now: Now, stream: StreamId, unread: &mut BytesMut) -> Option<Event> {
         loop {
-            // What is read after a change of topic maps has other names.
+            // Update the rights before parsing, because a topic map change affects the topics of later input.
             if !self.is_judged(now) || self.waits_for_log() {
                 return None;
             }
             if !unread.is_empty() {
                 self.session.handle_stream_bytes(clock::tick(now), stream, unread);
                 if unread.is_empty() {
-                    // Packets are slices of it: it is freed with the last of them.
+                    // Packets are slices of this buffer, so it is freed with the last of them.
                     *unread = BytesMut::new();
                 }
             }
@@ -250,17 +256,17 @@ impl Connection {
     }
 
     fn carry_out(&mut self, now: Now, output: Output) -> Option<Event> {
-        // Before each packet and by a new reading of the clock: a read may bring hundreds, and the process may have been
-        // stopped between two of them for longer than lease and grace.
+        // Check before each packet, with a fresh clock reading: one read may yield hundreds of packets, and
+        // between two of them the process may be suspended for longer than the lease and grace period.
         if matches!(output, Output::Publish { .. })
             && let Some(why) = self.shut_by(clock::now())
-            // What was read before that is handled to its end.
+            // Packets read before a takeover are still processed.
             && why != Shut::TakenOver
         {
             return Some(Event::Shut(why));
         }
         if self.is_named_in_log(&output) {
-            // An identifier that the client uses again is free in the log first.
+            // An identifier that the client reuses must first be freed in the log.
             self.note_progress(now);
         }
         let tick = clock::tick(now);
@@ -285,7 +291,8 @@ impl Connection {
                 }
                 if let Some(token) = token {
                     self.has_posted |= reason == ReasonCode::Success;
-                    // What a client of QoS 2 is not told before its connection ends it would publish a second time.
+                    // Do not delay QoS 2 responses: if the connection ended first, the client would publish
+                    // the message a second time.
                     let until = room.filter(|_| message.qos() == QoS::AtLeastOnce);
                     self.answer(now, Answer::Published(token, reason), until);
                 }
@@ -307,7 +314,7 @@ impl Connection {
                 let (reasons, logged) = subscriptions.remove(&filters);
                 self.unsubscribed(now, (stream, packet_id), reasons, logged);
             }
-            // A session asks for these only after it was let in.
+            // A session only emits these after admission.
             (Output::Publish { .. } | Output::Subscribe { .. } | Output::Unsubscribe { .. }, None) => {
                 tracing::error!("a session that was not let in wants to be served");
                 self.session.handle_eof(tick);
@@ -319,10 +326,10 @@ impl Connection {
         None
     }
 
-    /// True if there is a reason for another round: all that can be written now is written here.
+    /// Writes everything that can be written now. Returns `true` if another round is needed.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<Progress> {
         if self.last_words > 0 {
-            // Only the closing word leaves any more.
+            // Only the final packet may still be sent.
             return Ok(false);
         }
         loop {
@@ -334,7 +341,7 @@ impl Connection {
                 break;
             }
             if self.shut_by(clock::now()).is_some() {
-                // The next round says why.
+                // The next round reports the reason.
                 return Ok(true);
             }
             match self.stream.poll_write(cx, &self.unwritten) {
@@ -354,7 +361,8 @@ impl Connection {
         Ok(self.wants_retained())
     }
 
-    /// True if a moment came. The timer is moved only when it would fire too late: one that fires early is set anew.
+    /// Returns `true` if the timer fired. The timer is reset only if it would fire too late. If it fires
+    /// early, it is set again.
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Now) -> Progress {
         let Some(due) = self.due(now) else { return false };
         let at = due.min(now.boot.saturating_add(TIMER_MAX));
@@ -371,7 +379,7 @@ impl Connection {
             timer.at = at;
             timer.sleep.as_mut().reset(until);
         }
-        // Without budget a poll does nothing but wake the task again.
+        // Without cooperative budget, polling the timer only wakes the task again.
         timer.is_armed = has_budget_remaining();
         if Pin::new(&mut timer.sleep).poll(cx).is_pending() {
             return false;
@@ -384,7 +392,7 @@ impl Connection {
     }
 
     fn due(&self, now: Now) -> Option<u64> {
-        // The silence of a client that is not read proves nothing.
+        // Silence proves nothing while the client is not being read.
         let session = self.session.next_timeout().filter(|_| !self.was_held_back()).map(|tick| tick.0);
         let not_after = self.attached.as_ref().and_then(|attached| attached.registered.entry().not_after());
         let expiry = not_after
@@ -394,7 +402,7 @@ impl Connection {
     }
 }
 
-/// A read by way of the thread's buffer.
+/// Reads into `unread` through the thread's scratch buffer.
 pub(super) fn read_once(
     unread: &mut BytesMut,
     poll_read: impl FnOnce(&mut [u8]) -> Poll<io::Result<usize>>,

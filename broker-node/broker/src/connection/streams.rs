@@ -1,4 +1,4 @@
-//! Data streams, where a connection has any: each into the session and out again, as the control stream is.
+//! Drives a connection's data streams, if any, through the session in the same way as the control stream.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -11,8 +11,7 @@ use crate::clock::{self, Now};
 use crate::transport::quic::{DataStream, DataStreams};
 
 impl Connection {
-    /// Opens, reads, writes and ends the data streams of a client that is let in: what it sent on them before that stays unread
-    /// until then.
+    /// Accepts, reads, writes and closes data streams. They are not read until the client has been accepted.
     pub(super) fn poll_streams(&mut self, cx: &mut Context<'_>, now: Now) -> Result<Progress, Event> {
         if self.attached.is_none() {
             return Ok(false);
@@ -30,7 +29,7 @@ impl Connection {
         streams: &mut DataStreams,
     ) -> Result<Progress, Event> {
         while let Poll::Ready(opened) = streams.poll_accept(cx) {
-            // The transport lets in no more than the session takes.
+            // The transport allows no more streams than the session accepts.
             if let Some(id) = self.session.open_stream() {
                 streams.open.push(DataStream::new(id, opened, &self.server.metrics.data_streams));
             }
@@ -55,14 +54,14 @@ impl Connection {
     ) -> Result<Progress, Event> {
         let mut held = !stream.is_ending() && !self.reads_on(stream.id);
         let read = if held || stream.is_ending() { Poll::Pending } else { self.read_stream(cx, stream) };
-        // As of the control stream: once more, so that the task is woken by what comes.
+        // As on the control stream, read again to register the waker.
         let mut progress = matches!(read, Poll::Ready(Ok(1..))) && self.read_stream(cx, stream).is_ready();
         if let Some(event) = self.drain(now, stream.id, &mut stream.unread) {
             return Err(event);
         }
         held |= !stream.is_ending() && !self.reads_on(stream.id);
         let ended = match read {
-            // While it is held, whole packets may be left; the end is found again.
+            // Under backpressure, complete packets may remain buffered. The EOF is seen again later.
             Poll::Ready(Ok(0)) if !held => {
                 stream.end(self.session.close_stream(clock::tick(now), stream.id));
                 Ok(())
@@ -81,7 +80,7 @@ impl Connection {
         Ok(progress || held && self.reads_on(stream.id))
     }
 
-    /// Whether the next bytes of a data stream can be used now.
+    /// Returns whether more input from a data stream can be processed now.
     fn reads_on(&mut self, stream: StreamId) -> bool {
         !self.waits_for_log() && self.session.wants_stream_bytes(stream)
     }
@@ -94,7 +93,7 @@ impl Connection {
         read
     }
 
-    /// As [`Connection::poll_write`].
+    /// Like [`Connection::poll_write`], but for a data stream.
     fn write_stream(&mut self, cx: &mut Context<'_>, stream: &mut DataStream) -> io::Result<Progress> {
         if self.last_words > 0 {
             return Ok(false);
@@ -107,7 +106,7 @@ impl Connection {
                 break;
             }
             if self.shut_by(clock::now()).is_some() {
-                // The next round says why.
+                // The next round reports the reason.
                 return Ok(true);
             }
             if stream.poll_write(cx)?.is_pending() {

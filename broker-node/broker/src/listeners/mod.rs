@@ -1,4 +1,4 @@
-//! From the configuration of listeners to connections: the sockets, and what lies between them and MQTT.
+//! Listeners: binds the configured sockets, and sets up the transport layers between them and MQTT.
 
 pub(crate) mod quic;
 mod sockets;
@@ -27,19 +27,19 @@ use sockets::{Bound, listen};
 #[cfg(test)]
 pub(crate) use sockets::{bind, bind_udp};
 
-/// Between two looks whether clients would be let in.
+/// The interval between checks of whether the node is ready for clients.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
-/// Between two attempts to open a socket whose port somebody else took.
+/// The delay between attempts to listen on a port that another process has taken.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Opens bound sockets, and makes what lies between them and MQTT.
+/// Starts listening on bound sockets, and builds their transport layers.
 pub(crate) struct Listeners {
     server: Arc<Server>,
-    /// Sockets that do not take clients yet.
+    /// The number of sockets that do not yet accept clients.
     unopened: Arc<AtomicUsize>,
-    /// Where a listener needs it.
+    /// Present if any listener uses TLS.
     tls: Option<Tls>,
-    /// Of all WebSockets that do not have their own.
+    /// The defaults for WebSocket listeners.
     terms: Terms,
     proxy_protocol: bool,
     quic_multi_stream: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Listeners {
     quic_secret: quic::Secret,
 }
 
-/// By what it carries.
+/// The TLS configuration for each protocol.
 struct Tls {
     mqtt: Acceptor,
     http: Acceptor,
@@ -56,7 +56,8 @@ struct Tls {
 }
 
 impl Listeners {
-    /// Counts in `unopened` the sockets that do not take clients yet. Without `tls` no listener needs it.
+    /// Creates the listeners. `unopened` counts the sockets that do not yet accept clients. `tls` is `None`
+    /// if no listener uses TLS.
     pub(crate) fn new(
         config: &Config,
         server: Arc<Server>,
@@ -76,7 +77,7 @@ impl Listeners {
         })
     }
 
-    /// Accepts connections as soon as they would be let in, until the node stops.
+    /// Accepts connections from when the node is ready until it stops.
     pub(crate) fn serve(&self, listener: &Listener, socket: Bound) -> Result<(), Error> {
         let (server, unopened, what) = (self.server.clone(), self.unopened.clone(), listener.kind.what());
         let tls = self.tls.as_ref().filter(|_| listener.kind.is_secure());
@@ -108,7 +109,7 @@ impl Listeners {
                     quic::serve(&server, &endpoint, multi_stream).await;
                 });
             }
-            // QUIC has no form without TLS, and where it listens a certificate is kept.
+            // Cannot happen: QUIC always uses TLS, so a node with a QUIC listener has a TLS configuration.
             (Bound::Udp(_), None) => {}
         }
         Ok(())
@@ -141,7 +142,7 @@ impl Tls {
     }
 }
 
-/// Waits until the view is fresh and, where one is needed, a server certificate is there.
+/// Waits until the view is fresh and, if one is needed, a server certificate is available.
 async fn wait_until_ready(server: Arc<Server>, certificate: Option<Arc<ServerCertificate>>) {
     let is_ready = || {
         server.access.freshness.permitted(clock::now()) == Permitted::Fresh
@@ -152,7 +153,7 @@ async fn wait_until_ready(server: Arc<Server>, certificate: Option<Arc<ServerCer
     }
 }
 
-/// Opens a bound socket, however long that takes.
+/// Starts listening on a bound socket, retrying until it succeeds.
 async fn open(what: &str, socket: Socket) -> TcpListener {
     loop {
         match listen(&socket) {

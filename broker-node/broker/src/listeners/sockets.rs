@@ -1,5 +1,5 @@
-//! The listening sockets: all bound before anything else, so that a port that is taken is said at once, and opened when
-//! clients would be let in. Before that they are refused at once, and try the next node.
+//! Listening sockets. All are bound first, so that a port conflict is reported immediately, but they only
+//! listen once the node is ready. Until then, clients are refused immediately and try the next node.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -11,16 +11,16 @@ use tokio::net::TcpListener;
 use crate::config::{Config, Listener, ListenerKind};
 use crate::error::Error;
 
-/// Connections that the kernel keeps for us to accept; it cuts this down to `net.core.somaxconn`.
+/// The listen backlog. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
-/// Bytes of a UDP socket.
+/// The send and receive buffer size of a UDP socket, in bytes.
 const UDP_BUFFER: usize = 4 * 1024 * 1024;
 
-/// Bound, and not open yet but for health and metrics.
+/// The node's bound sockets. The MQTT sockets do not accept clients yet.
 pub(crate) struct Sockets {
     pub(crate) mqtt: Vec<(Listener, Bound)>,
     pub(crate) http: Option<TcpListener>,
-    /// For other broker nodes.
+    /// The listener for other broker nodes.
     pub(crate) mesh: Option<TcpListener>,
 }
 
@@ -31,7 +31,7 @@ pub(crate) enum Bound {
 }
 
 impl Sockets {
-    /// Must be called within a tokio runtime.
+    /// Binds all configured sockets. Must be called within a tokio runtime.
     pub(crate) fn bind(config: &Config) -> Result<Sockets, Error> {
         let listeners = config.all_listeners();
         let bind_one = |listener: Listener| {
@@ -60,7 +60,7 @@ impl Sockets {
         })
     }
 
-    /// With the ports that were drawn for port 0.
+    /// Returns the bound addresses, with the ephemeral port in place of port 0.
     pub(crate) fn addresses(&self) -> Vec<(ListenerKind, SocketAddr)> {
         let address = |socket: &Bound| match socket {
             Bound::Tcp(socket) => socket.local_addr().ok()?.as_socket(),
@@ -75,32 +75,33 @@ impl Sockets {
     }
 }
 
-/// Is there an IPv4 socket at the port of this IPv6 one? Then each takes its own; else `[::]` takes both, as Linux has it.
+/// Returns whether an IPv4 socket uses the same port as this IPv6 address. If so, each serves its own address
+/// family. Otherwise `[::]` serves both, as is the default on Linux.
 fn is_shared(address: SocketAddr, mut taken: impl Iterator<Item = SocketAddr>) -> bool {
     let port = address.port();
     address.is_ipv6() && port != 0 && taken.any(|other| other.is_ipv4() && other.port() == port)
 }
 
-/// A socket that listens. Must be called within a tokio runtime.
+/// Binds a TCP socket and listens on it. Must be called within a tokio runtime.
 pub(crate) fn bind(what: &'static str, address: SocketAddr, only_v6: bool) -> Result<TcpListener, Error> {
     let listening = bind_tcp(address, only_v6).and_then(|socket| listen(&socket));
     listening.map_err(|source| Error::Listen { what, address, source })
 }
 
-/// A socket that is bound, and refuses clients.
+/// Binds a TCP socket without listening, so that connections are refused.
 fn bind_tcp(address: SocketAddr, only_v6: bool) -> io::Result<Socket> {
     let address = present(address);
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
-    // Small packets must not wait for an acknowledgement of earlier ones. What is accepted inherits it.
+    // Small packets must not wait for earlier ones to be acknowledged. Accepted sockets inherit this option.
     socket.set_tcp_nodelay(true)?;
     if only_v6 {
         socket.set_only_v6(true)?;
     }
     let address = address.into();
     match socket.bind(&address) {
-        // Perhaps only connections of an earlier process are left there. This comes second: until they listen, two nodes
-        // that both set SO_REUSEADDR would get the same port.
+        // The port may only be held by connections of an earlier process. `SO_REUSEADDR` is only a fallback,
+        // because two nodes that both set it could bind the same port until they listen.
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             socket.set_reuse_address(true)?;
             socket.bind(&address)?;
@@ -110,9 +111,9 @@ fn bind_tcp(address: SocketAddr, only_v6: bool) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Lets clients connect to a bound socket. Must be called within a tokio runtime.
+/// Starts listening on a bound socket. Must be called within a tokio runtime.
 pub(super) fn listen(socket: &Socket) -> io::Result<TcpListener> {
-    // What is accepted inherits it, and does not keep the next process from the port.
+    // Accepted sockets inherit this option, so they do not stop the next process from binding the port.
     socket.set_reuse_address(true)?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.try_clone()?.into())
@@ -127,7 +128,7 @@ pub(crate) fn bind_udp(what: &'static str, address: SocketAddr, only_v6: bool) -
         if only_v6 {
             socket.set_only_v6(true)?;
         }
-        // All connections share it. The kernel gives what `net.core.rmem_max` permits.
+        // All connections share these buffers. The kernel caps the receive buffer at `net.core.rmem_max`.
         socket.set_recv_buffer_size(UDP_BUFFER)?;
         socket.set_send_buffer_size(UDP_BUFFER)?;
         socket.bind(&address.into())?;

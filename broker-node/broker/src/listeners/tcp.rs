@@ -1,4 +1,4 @@
-//! Accepts connections over TCP and hands each to a task of its own. Nothing is awaited here but the next one.
+//! Accepts TCP connections and spawns a task for each. The loop only waits for the next connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::connection::Server;
 use crate::transport::{Entrance, Layers, canonical};
 
-/// Out of file descriptors: others must end before another try makes sense.
+/// The delay after running out of file descriptors, to let other connections close before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves a socket until the node stops.
@@ -32,15 +32,15 @@ pub(crate) async fn serve(server: &Arc<Server>, listener: TcpListener, layers: A
 }
 
 fn take_in(server: &Arc<Server>, socket: TcpStream, address: SocketAddr, layers: &Arc<Layers>) {
-    // Behind a balancer the client's address is known later.
+    // Behind a load balancer, the client's address is only known after the PROXY header.
     let known = (!layers.proxy).then_some(address);
-    // Without a slot the socket is dropped, which is the cheapest refusal there is.
+    // Without a slot, drop the socket, which is the cheapest way to reject it.
     let Some(slot) = server.slots.take(known) else { return };
     server.serve(Entrance::Socket(socket, address, layers.clone()), slot);
 }
 
 async fn failed(server: &Server, error: &io::Error) {
-    // The peer may be gone before it is accepted: that is no failure of ours.
+    // A peer that disconnects before it is accepted is not a server failure.
     if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
         return;
     }

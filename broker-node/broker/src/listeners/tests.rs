@@ -11,7 +11,7 @@ use crate::node::tests::alone;
 use crate::transport::tls::provider;
 use crate::transport::tls::tests::certificates::self_signed_ca;
 
-/// Nothing takes longer unless it hangs.
+/// A timeout that only a hang exceeds.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 fn opened(sockets: &[(Listener, Bound)]) -> Vec<TcpListener> {
@@ -55,7 +55,7 @@ async fn what_is_accepted_sends_small_packets_at_once_and_does_not_keep_the_port
     let (client, accepted) = tokio::join!(tokio::net::TcpStream::connect(address), listener.accept());
     let accepted = accepted.expect("it is accepted").0;
     assert!(accepted.nodelay().expect("it is a socket"));
-    // Who closes first keeps the connection for a minute, RFC 9293 section 3.6.1.
+    // The side that closes first stays in TIME-WAIT for a minute (RFC 9293 section 3.6.1).
     drop((accepted, listener));
     drop(client.expect("it listens"));
     bind("a test", address, false).expect("the next process gets the port");

@@ -1,4 +1,4 @@
-//! From the first byte to the end of the last handshake: TLS, WebSocket, one within the other, or QUIC.
+//! Transport handshakes: TLS, WebSocket, WebSocket over TLS, and QUIC.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -20,26 +20,26 @@ use crate::access::{Refusal, Refusals, Transport};
 use crate::clock;
 use crate::metrics::Metrics;
 
-/// After a failed handshake the client is given this long to read the alert, or the HTTP answer.
+/// How long the client has to read the alert or HTTP response after a failed handshake.
 const REFUSAL_LINGER: Duration = Duration::from_secs(1);
-/// The part of that in which its bytes are thrown away.
+/// The maximum number of bytes to read and discard during that time.
 const REFUSAL_LINGER_BYTES: u64 = 64 * 1024;
 
-/// How a node shakes hands with its clients.
+/// The node's configuration and shared state for client handshakes.
 pub(crate) struct Handshake {
-    /// For all handshakes of one connection.
+    /// The time limit for all handshakes of one connection.
     pub(crate) timeout: Duration,
-    /// Bytes of one MQTT packet, which a WebSocket message must hold.
+    /// The maximum MQTT packet size in bytes, which a WebSocket message must be able to hold.
     pub(crate) packet_size_max: u32,
-    /// Tells who a client is by its certificate.
+    /// Identifies clients by certificate.
     pub(crate) trust: Arc<Trust>,
-    /// Tells of those that fail.
+    /// Records failed handshakes.
     pub(crate) refusals: Arc<Refusals>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
 impl Handshake {
-    /// Performs all handshakes, or counts why there is no connection.
+    /// Performs all handshakes. On failure, counts the cause and returns `None`.
     pub(crate) async fn perform(&self, slot: &Slot, entrance: Entrance) -> Option<(Stream, Arrival)> {
         let entrance = match entrance {
             Entrance::Socket(socket, address, layers) if layers.are_none() => {
@@ -79,7 +79,8 @@ impl Handshake {
         }
     }
 
-    /// Who the client is, taken from the connection and not from the verifier, which resumed handshakes do not ask.
+    /// Identifies the client from the connection's certificate chain. The verifier cannot supply this,
+    /// because resumed handshakes skip it.
     fn evidence(&self, chain: Option<&[CertificateDer<'_>]>) -> Evidence {
         let Some((chain, leaf)) = chain.and_then(|chain| Some((chain, chain.first()?))) else {
             return Evidence::Anonymous;
@@ -94,11 +95,11 @@ impl Handshake {
     }
 }
 
-/// Why there is no connection.
+/// The outcome of a failed handshake.
 enum NoConnection {
-    /// There is nothing to be told, or nobody.
+    /// There is no error to send, or the peer has gone.
     Closed,
-    /// The client was told, and should be given the time to read it.
+    /// An error was sent, and the client needs time to read it.
     Told(Box<dyn Wire>),
 }
 
@@ -106,13 +107,13 @@ trait Wire: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Wire for S {}
 
-/// Handshakes of one connection.
+/// The handshakes of one connection.
 struct Attempt<'a> {
     handshake: &'a Handshake,
     slot: &'a Slot,
-    /// Who has sent a `ClientHello`, and is not done with TLS.
+    /// The client's address, set once it has sent a `ClientHello`.
     greeted: OnceLock<SocketAddr>,
-    /// To the client's certificate.
+    /// The verifier's reason for rejecting the client's certificate, if any.
     objection: &'a Objection,
 }
 
@@ -142,7 +143,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// The address that a balancer names, or its own where it names none.
+    /// Returns the client address from the PROXY header, or the load balancer's address if the header has
+    /// none.
     async fn client_address(
         &self,
         socket: &mut TcpStream,
@@ -212,7 +214,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// The handshake, and the stream that the client opens: it is there when its first byte is.
+    /// Performs the QUIC handshake and accepts the client's first stream, which appears with its first byte.
     async fn accept_quic(
         &self,
         incoming: quinn::Incoming,
@@ -237,7 +239,7 @@ impl Attempt<'_> {
         Ok((Stream::Quic(Box::new(Quic::new(connection, streams, multi_stream))), arrival))
     }
 
-    /// Counts a failure by its cause, and tells the operator if that is news.
+    /// Counts a failure by cause and records it for the operator. Repeats are only logged at debug level.
     fn tell(&self, address: SocketAddr, cause: Cause, error: &dyn Display) {
         self.handshake.metrics.handshake_failures(cause.name).inc();
         let Cause { name, remedy } = cause;
@@ -253,7 +255,7 @@ impl Attempt<'_> {
     }
 }
 
-/// Lets the client read what it was told: a socket that is closed over unread bytes resets, and that may be lost.
+/// Lets the client read the error. Closing a socket with unread data sends a reset, which may lose it.
 async fn linger(mut wire: Box<dyn Wire>) {
     if wire.shutdown().await.is_err() {
         return;

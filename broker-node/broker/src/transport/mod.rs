@@ -1,4 +1,4 @@
-//! What lies between a socket and MQTT: who gets a place, handshakes, and the bytes of packets.
+//! The layers between a socket and MQTT: connection limits, handshakes and byte streams.
 
 mod handshake;
 mod proxy;
@@ -24,16 +24,16 @@ pub(crate) use crate::config::TopicToken;
 use tls::{Acceptor, Candidate};
 use websocket::Terms;
 
-/// What a listener accepted.
+/// A connection accepted by a listener.
 pub(crate) enum Entrance {
-    /// A socket, its peer, and what lies between it and MQTT.
+    /// A TCP socket, its peer address and its transport layers.
     Socket(TcpStream, SocketAddr, Arc<Layers>),
-    /// And whether it may have data streams.
+    /// An incoming QUIC connection, and whether it may have data streams.
     Quic(Box<quinn::Incoming>, bool),
 }
 
 impl Entrance {
-    /// As [`Layers::topic_token`].
+    /// Returns the listener's [`Layers::topic_token`].
     pub(crate) fn topic_token(&self) -> Option<TopicToken> {
         match self {
             Entrance::Socket(_, _, layers) => layers.topic_token.clone(),
@@ -42,19 +42,19 @@ impl Entrance {
     }
 }
 
-/// What lies between the socket and MQTT, from the outside in, and how clients may say who they are.
+/// The layers between the socket and MQTT, outermost first, and the listener's authentication options.
 #[derive(Default)]
 pub(crate) struct Layers {
-    /// A header of the PROXY protocol is expected.
+    /// Whether a PROXY protocol header is expected.
     pub(crate) proxy: bool,
     pub(crate) tls: Option<Acceptor>,
     pub(crate) websocket: Option<Terms>,
-    /// Where the topics of clients that show nothing hold their tokens.
+    /// The position of the token in the topics of clients that connect without credentials.
     pub(crate) topic_token: Option<TopicToken>,
 }
 
 impl Layers {
-    /// MQTT over TCP: there is no handshake.
+    /// Returns whether this is plain MQTT over TCP, which has no handshake.
     pub(crate) fn are_none(&self) -> bool {
         !self.proxy && self.tls.is_none() && self.websocket.is_none()
     }
@@ -63,22 +63,22 @@ impl Layers {
 /// What the transport proved about a client.
 #[derive(Debug)]
 pub(crate) enum Evidence {
-    /// It showed no certificate.
+    /// The client presented no certificate.
     Anonymous,
-    /// It holds the key of a certificate that an authority of ours vouches for.
+    /// The client holds the key of a certificate issued by one of our authorities.
     Vouched(Principal),
-    /// It holds the key of another certificate, which may be registered.
+    /// The client holds the key of some other certificate, which may be registered.
     Leaf {
         fingerprint: Fingerprint,
         not_after: Millis,
-        /// For where it is not.
+        /// Used if the certificate is not registered.
         candidate: Option<Box<Candidate>>,
     },
-    /// A resumed handshake brought a certificate back that would not be accepted any more.
+    /// A resumed handshake restored a certificate that would no longer be accepted.
     Invalid(CertificateError),
 }
 
-/// How a client came.
+/// How a client connected.
 pub(crate) struct Arrival {
     pub(crate) evidence: Evidence,
     pub(crate) address: SocketAddr,

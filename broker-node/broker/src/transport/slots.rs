@@ -1,4 +1,4 @@
-//! How many connections there may be: of all kinds, from one address, in a second, and in handshakes.
+//! Connection limits: in total, per address, per second, and on concurrent handshakes.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -13,19 +13,19 @@ use crate::clock;
 use crate::config::Limits;
 use crate::metrics::Metrics;
 
-/// Addresses whose rate is remembered. Beyond that those are forgotten that came longest ago: each may come as if it had not
-/// been there, and all together by the rate of the node.
+/// The maximum number of addresses whose connection rate is tracked. Beyond that, the least recently seen are
+/// evicted and count as new. The node-wide rate limit still applies to them.
 const RATED_ADDRESSES_MAX: usize = 65_536;
 
-/// Admission by number: of all connections, of those from one address, of those in a second, of handshakes.
+/// Enforces the limits on total connections, connections per address, connection rate and handshakes.
 pub(crate) struct Slots {
     connections: Arc<Semaphore>,
     pub(super) handshakes: Arc<Semaphore>,
     handshakes_max: usize,
-    /// Zero: addresses are not counted.
+    /// Zero disables counting per address.
     per_address_max: usize,
     addresses: Mutex<HashMap<IpAddr, usize>>,
-    /// How often each address connects; one of IPv6 stands for its /64.
+    /// The connection rate per address. IPv6 addresses are grouped by /64.
     rates: Cache<Rate, IpAddr>,
     rate_per_address_max: Option<u32>,
     rate_max: Option<u32>,
@@ -33,7 +33,7 @@ pub(crate) struct Slots {
     metrics: Arc<Metrics>,
 }
 
-/// The place of one connection.
+/// A permit for one connection.
 pub(crate) struct Slot {
     _connection: OwnedSemaphorePermit,
     counted: OnceLock<IpAddr>,
@@ -56,10 +56,10 @@ impl Slots {
         })
     }
 
-    /// The place of one more connection; `None`, and counted, where there is none. Without an address it counts for none
-    /// yet: see [`Slot::arrive`].
+    /// Takes a slot for a new connection, or counts the rejection and returns `None`. Without an address, the
+    /// per-address limits are applied later, by [`Slot::arrive`].
     pub(crate) fn take(self: &Arc<Slots>, address: Option<SocketAddr>) -> Option<Slot> {
-        // First: who comes too often takes nothing from what all may come.
+        // Check this first, so that an address over its rate limit does not use up the node-wide rate.
         if address.is_some_and(|address| !self.is_due(address.ip())) {
             return None;
         }
@@ -76,7 +76,7 @@ impl Slots {
         address.is_none_or(|address| slot.count(address.ip())).then_some(slot)
     }
 
-    /// May one more come from this address? False is counted.
+    /// Returns whether this address is within its rate limit, and counts the rejection if not.
     fn is_due(&self, address: IpAddr) -> bool {
         let Some(rate_max) = self.rate_per_address_max else { return true };
         let now = clock::tick(clock::now());
@@ -87,7 +87,7 @@ impl Slots {
         is_due
     }
 
-    /// Addresses whose rate is remembered.
+    /// Returns the number of addresses whose rate is tracked.
     pub(crate) fn rated(&self) -> usize {
         self.rates.len()
     }
@@ -96,8 +96,8 @@ impl Slots {
         self.rate_max.is_none() || self.rate.lock().admits(clock::tick(clock::now()), self.rate_max)
     }
 
-    /// True when spoofed addresses could use up slots that others need: with many handshakes under way, or where addresses
-    /// are counted.
+    /// Returns whether spoofed addresses could use up slots that others need: when many handshakes are in
+    /// progress, or when per-address limits apply.
     pub(crate) fn are_precious(&self) -> bool {
         self.per_address_max > 0
             || self.rate_per_address_max.is_some()
@@ -110,13 +110,14 @@ impl Slot {
         &self.slots
     }
 
-    /// The address of a connection is known at last: false, and counted, where that comes too often or has as many as it
-    /// may.
+    /// Applies the per-address limits once the address is known. If it exceeds its rate or connection limit,
+    /// counts the rejection and returns `false`.
     pub(super) fn arrive(&self, address: SocketAddr) -> bool {
         self.slots.is_due(address.ip()) && self.count(address.ip())
     }
 
-    /// Counts it for an address, once; false, and counted, where that has as many as it may.
+    /// Counts this connection against an address, at most once. If the address is at its limit, counts the
+    /// rejection and returns `false`.
     fn count(&self, address: IpAddr) -> bool {
         if self.slots.per_address_max == 0 {
             return true;
@@ -148,7 +149,8 @@ impl Drop for Slot {
     }
 }
 
-/// Whose rate an address counts for: who has one address of IPv6 has all of its /64 (RFC 4291 section 2.5.4).
+/// Returns the rate limiting key for an address. Anyone with one IPv6 address has its whole /64 (RFC 4291
+/// section 2.5.4).
 pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
@@ -156,7 +158,8 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// An IPv4 client of an IPv6 socket is shown and counted by its IPv4 address.
+/// Converts an IPv4-mapped address, so that an IPv4 client of an IPv6 socket is shown and counted by its IPv4
+/// address.
 pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

@@ -1,4 +1,4 @@
-//! What carries the bytes of MQTT, polled in both directions by one task.
+//! The byte stream that carries MQTT. One task polls both directions.
 
 use std::io;
 use std::pin::Pin;
@@ -22,7 +22,8 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// Reads into `buffer`; zero is the end. A peer that ends TLS without `close_notify` has ended all the same.
+    /// Reads into `buffer`. Returns zero at the end of the stream, even if the peer closed TLS without
+    /// `close_notify`.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         let read = match self {
             Stream::Plain(socket) => poll_read(socket, cx, buffer),
@@ -37,7 +38,7 @@ impl Stream {
         }
     }
 
-    /// Writes a part of `bytes`. What was begun is gone on with: see [`Stream::is_midway`].
+    /// Writes part of `bytes`. A partial write must be continued: see [`Stream::is_midway`].
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
             Stream::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
@@ -54,12 +55,13 @@ impl Stream {
             Stream::Tls(stream) => Pin::new(stream).poll_flush(cx),
             Stream::WebSocket(stream) => stream.poll_flush(cx),
             Stream::SecureWebSocket(stream) => stream.poll_flush(cx),
-            // quinn sends what it has.
+            // quinn sends without a flush.
             Stream::Quic(_) => Poll::Ready(Ok(())),
         }
     }
 
-    /// Close frame, `close_notify`, then the end of our direction; of QUIC, the end of the connection.
+    /// Sends a close frame and `close_notify` where applicable, then shuts down the write side. For QUIC,
+    /// closes the connection.
     pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Plain(socket) => Pin::new(socket).poll_shutdown(cx),
@@ -70,7 +72,8 @@ impl Stream {
         }
     }
 
-    /// Has the transport announced bytes that have not left? Then nothing else can be written before them.
+    /// Returns whether a transport frame is partially written. Nothing else can be written until it is
+    /// complete.
     pub(crate) fn is_midway(&self) -> bool {
         match self {
             Stream::Plain(_) | Stream::Tls(_) | Stream::Quic(_) => false,
@@ -79,7 +82,7 @@ impl Stream {
         }
     }
 
-    /// Has the transport something of its own to write, such as a pong? Flushing does it.
+    /// Returns whether the transport has its own data to write, such as a pong. Flushing writes it.
     pub(crate) fn owes(&self) -> bool {
         match self {
             Stream::Plain(_) | Stream::Tls(_) | Stream::Quic(_) => false,
@@ -88,7 +91,7 @@ impl Stream {
         }
     }
 
-    /// Takes out the data streams, where there may be any.
+    /// Takes the data streams, if the connection may have any.
     pub(crate) fn take_data_streams(&mut self) -> Option<Box<DataStreams>> {
         match self {
             Stream::Quic(stream) => stream.data.take(),
@@ -96,15 +99,15 @@ impl Stream {
         }
     }
 
-    /// Puts them back.
+    /// Puts back the data streams after [`Stream::take_data_streams`].
     pub(crate) fn put_data_streams(&mut self, streams: Box<DataStreams>) {
         if let Stream::Quic(stream) = self {
             stream.data = Some(streams);
         }
     }
 
-    /// The socket will be reset when it is dropped, and what the kernel still holds for it thrown away: a peer that
-    /// does not read cannot make it linger.
+    /// Makes the socket reset on drop and discard its kernel buffers, so that a peer that does not read
+    /// cannot make it linger.
     pub(crate) fn reset_on_drop(&self) {
         let socket = match self {
             Stream::Plain(socket) => socket,
@@ -132,7 +135,7 @@ fn poll_read<S: AsyncRead + Unpin>(
 mod tests {
     use super::*;
 
-    /// What most connections are must not pay for what few are.
+    /// The common transports must not pay for the size of the rare ones.
     #[expect(dead_code, reason = "its size is looked at")]
     enum WithoutTheOthers {
         Plain(TcpStream),

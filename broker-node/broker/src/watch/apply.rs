@@ -1,4 +1,4 @@
-//! From an event to the gates: the view first, then the sweep, then the acknowledgement.
+//! Applies events: update the view, then sweep the affected sessions to shut their gates, then acknowledge.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,25 +12,26 @@ use super::{Governed, Sweep};
 use crate::access::Swept;
 use crate::clock::since_boot;
 
-/// What was done about a batch of events or a snapshot. The gates are shut; the connections are not closed yet.
+/// The result of applying a batch of events or a snapshot. The gates are shut, but the connections are not
+/// yet closed.
 pub(super) struct Applied {
-    /// For the acknowledgement: the revision of the view.
+    /// The view's revision, for the acknowledgement.
     pub(super) revision: u64,
     pub(super) cuts: Vec<Cut>,
-    /// This node was removed from the cluster.
+    /// Whether this node was removed from the cluster.
     pub(super) is_removed: bool,
     sweeps: Vec<Swept>,
-    /// Certificates about which something is new.
+    /// The credentials affected by the changes.
     credentials: Vec<Affected>,
 }
 
-/// Applies events that came at `received`.
+/// Applies events that arrived at `received`.
 pub(super) fn events(governed: &Governed, events: &[Event], received: Instant) -> Applied {
     let mut view = View::clone(&governed.access.view.load());
     let affected: Vec<_> = events.iter().map(|event| (event.revision, view.apply(event))).collect();
     let is_removed = affected.iter().any(|(_, affected)| affected.contains(&Affected::Node(governed.node)));
     if is_removed {
-        // Before the acknowledgement: after it no fence counts this node.
+        // This must precede the acknowledgement, after which no fence waits for this node.
         let sessions = governed.access.remove();
         tracing::error!(sessions, "this node was removed from the cluster; its sessions are closed");
     }
@@ -48,7 +49,7 @@ pub(super) fn events(governed: &Governed, events: &[Event], received: Instant) -
     applied
 }
 
-/// Replaces the view by a snapshot: every session is judged again.
+/// Replaces the view with a snapshot, and re-evaluates every session.
 pub(super) fn snapshot(
     governed: &Governed,
     revision: Revision,
@@ -64,7 +65,7 @@ pub(super) fn snapshot(
     applied
 }
 
-/// Nothing of concern happened up to this revision.
+/// Advances the view to a revision up to which no relevant event occurred.
 pub(super) fn progress(governed: &Governed, revision: u64) {
     let mut view = View::clone(&governed.access.view.load());
     view.advance(Revision(revision));
@@ -72,7 +73,8 @@ pub(super) fn progress(governed: &Governed, revision: u64) {
 }
 
 impl Governed {
-    /// From here on every verdict is by this view, and nothing more is heard of nodes that are not in it.
+    /// Installs a view. From here on, all verdicts use it, and traffic from nodes that are not in it is
+    /// ignored.
     fn publish(&self, view: View) {
         self.access.orders.set_drained(view.drained(&self.name));
         self.access.publish(view);
@@ -82,7 +84,7 @@ impl Governed {
         }
     }
 
-    /// Other broker nodes, for people: the first are enough.
+    /// Returns the broker nodes that this one has no link to. The list is for display, so it is truncated.
     pub(super) fn no_link_to(&self) -> Vec<u64> {
         let mut missing = self.gateway.as_ref().map(|gateway| gateway.missing()).unwrap_or_default();
         missing.truncate(NO_LINK_TO_MAX);
@@ -116,15 +118,16 @@ impl Applied {
         self.credentials.extend(affected);
     }
 
-    /// The gates are shut: for who measures that moment.
+    /// Notifies subscribers that the gates are shut, so that they can measure the latency.
     fn tell(&self, governed: &Governed) {
         if governed.sweeps.receiver_count() > 0 {
-            // A receiver that went away in between needs nothing.
+            // The receiver may have been dropped since the check.
             let _ = governed.sweeps.send(Sweep { revision: self.revision, at: since_boot() });
         }
     }
 
-    /// What can wait until after the acknowledgement: closing, and what is derived from the view.
+    /// Does the work that can wait until after the acknowledgement: closing connections, and updating state
+    /// derived from the view.
     pub(super) fn finish(self, governed: &Governed) {
         for swept in self.sweeps {
             governed.access.finish(swept);
@@ -153,7 +156,7 @@ impl Applied {
     }
 }
 
-/// In a broker's view the keys are as the wire has them: a broker holds them in the clear.
+/// Updates the ticket keys. A broker's view holds them in wire format, unencrypted.
 fn update_tickets(governed: &Governed, view: &View) {
     governed.tickets.set_rotation(view.settings().ticket_rotation);
     let Some(keys) = view.ticket_keys() else { return };

@@ -1,4 +1,4 @@
-//! What nobody sends a packet for: the lease running out.
+//! Detects lease expiry, which no packet announces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,12 +8,14 @@ use revoq_lease::Permitted;
 use crate::access::{Access, Shut};
 use crate::clock;
 
-/// Packets are checked as they come; silent sessions wait for this.
+/// The minimum interval between checks. Packets are checked on arrival, so only idle sessions depend on this.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// While the lease runs: it may be replaced by a shorter one, and timers stand still while the machine is suspended.
+/// The maximum interval between checks. The lease may be replaced by a shorter one, and timers stop while the
+/// machine is suspended.
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// Says when what the lease permits changes, and closes all sessions when lease and grace are over. Never returns.
+/// Logs changes in the lease state, and closes all sessions when the lease and grace period have expired.
+/// Never returns.
 pub(super) async fn watch(access: Arc<Access>) {
     let mut before = Permitted::Never;
     loop {

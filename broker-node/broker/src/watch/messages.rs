@@ -1,4 +1,5 @@
-//! Orders about messages: copies of what clients publish here go to the control plane, and administrators publish.
+//! Control plane requests about messages: taps, which copy published messages to the control plane, and
+//! publishing on behalf of administrators.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,17 +20,17 @@ use super::Governed;
 use crate::clock;
 use crate::messages::taps::{self, Copied, Opened, PAYLOAD_BYTES_SHOWN};
 
-/// A tap that is not ordered again for so long is closed.
+/// A tap is closed if it is not renewed within this time.
 const ORDERED_FOR: Duration = Duration::from_secs(3);
-/// Copies in one message to the control plane.
+/// The maximum number of copies in one message to the control plane.
 const BATCH: usize = 16;
 
-/// The taps that the control plane ordered on one stream, which close with it.
+/// The taps that the control plane requested on one stream. They close with that stream.
 #[derive(Default)]
 pub(super) struct Taps(HashMap<u64, watch::Sender<()>>);
 
 impl Taps {
-    /// Opens a tap, or lets it take as much again.
+    /// Opens a tap, or renews it and refills its quota.
     pub(super) fn order(
         &mut self,
         governed: &Governed,
@@ -60,14 +61,14 @@ fn read(wire: v1::FollowRequest) -> Option<(TenantName, taps::Tapped)> {
     Some((wire.tenant.parse().ok()?, of))
 }
 
-/// Passes copies on while the tap is ordered.
+/// Forwards copies for as long as the tap is renewed.
 async fn pass_on(
     number: u64,
     mut opened: Opened,
     mut ordered: watch::Receiver<()>,
     out: mpsc::Sender<v1::BrokerMessage>,
 ) {
-    // The first order wants an answer too.
+    // The first request needs a response too.
     ordered.mark_changed();
     let (mut until, mut copies) = (Instant::now() + ORDERED_FOR, Vec::with_capacity(BATCH));
     loop {
@@ -86,7 +87,7 @@ async fn pass_on(
             () = sleep_until(until) => return,
         }
         let messages = tapped.left_out + tapped.messages.len() as u64;
-        // Half of the queue is for acknowledgements and renewals, which are never to wait for this.
+        // Reserve half of the queue for acknowledgements and lease renewals, which must never wait for a tap.
         let has_room = out.capacity() > out.max_capacity() / 2;
         let message = v1::BrokerMessage { message: Some(Outbound::Tapped(tapped)) };
         if !has_room || out.try_send(message).is_err() {
@@ -106,12 +107,12 @@ fn shown(copied: Copied) -> v1::FollowedMessage {
         qos: u32::from(message.qos() as u8),
         retain: message.retain(),
         size: payload.len() as u64,
-        // Of its own: a slice would keep the whole read buffer until the control plane has taken it.
+        // Copy the payload, because a slice would keep the whole read buffer alive until it has been sent.
         payload: payload[..payload.len().min(PAYLOAD_BYTES_SHOWN)].to_vec().into(),
     }
 }
 
-/// Publishes a message of an administrator, and says what became of it.
+/// Publishes an administrator's message and reports the outcome.
 pub(super) async fn publish(governed: Arc<Governed>, order: Publish, out: mpsc::Sender<v1::BrokerMessage>) {
     let answer = try_publish(&governed, order.message.unwrap_or_default()).await;
     let (response, problem) = match answer {
@@ -119,11 +120,11 @@ pub(super) async fn publish(governed: Arc<Governed>, order: Publish, out: mpsc::
         Err(problem) => (None, problem),
     };
     let published = Published { publish: order.publish, response, problem };
-    // The stream may be gone; then the administrator is told that nobody knows.
+    // If the stream has closed, the administrator is told that the outcome is unknown.
     let _ = out.send(v1::BrokerMessage { message: Some(Outbound::Published(published)) }).await;
 }
 
-/// Whether somebody subscribes to it.
+/// Publishes a message, and returns whether it has subscribers.
 async fn try_publish(governed: &Governed, wire: v1::PublishRequest) -> Result<bool, String> {
     if let Some(why) = governed.access.unready() {
         return Err(why.to_owned());

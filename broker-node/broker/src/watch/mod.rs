@@ -1,5 +1,5 @@
-//! The watch driver: a thread of its own with a runtime of its own, so that the way from an event to the gates never
-//! queues behind handshakes.
+//! The watch driver. It has its own thread and runtime, so that applying an event to the gates never queues
+//! behind handshakes.
 
 mod apply;
 mod lease;
@@ -30,21 +30,22 @@ use stream::Ended;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A node that no replica has known for so long was removed while it was cut off. One that has just joined may be known to some only.
+/// If no replica has recognized this node for this long, it was removed while partitioned. A node that has
+/// just joined may be known to only some replicas.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
-/// How long saying farewell may take, from a stream that is just being opened on.
+/// The time limit for sending the farewell, including on a stream that is still being opened.
 const FAREWELL_MAX: Duration = Duration::from_secs(3);
 
-/// All gates that the view's revisions up to this one shut are shut.
+/// A notification that all gates affected by revisions up to this one are shut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sweep {
     /// The revision of the view.
     pub revision: u64,
-    /// When the last of them was shut, on `CLOCK_BOOTTIME`.
+    /// When the last gate was shut, on `CLOCK_BOOTTIME`.
     pub at: Duration,
 }
 
-/// What the control plane governs on this node: events change it, and questions are answered from it.
+/// The node state that the control plane governs. Events update it, and queries read it.
 pub(crate) struct Governed {
     pub(crate) node: NodeId,
     pub(crate) name: String,
@@ -55,27 +56,27 @@ pub(crate) struct Governed {
     pub(crate) epoch: ClusterEpoch,
     pub(crate) trust: Arc<Trust>,
     pub(crate) tickets: Arc<Tickets>,
-    /// Absent where this node has no links to others.
+    /// `None` if this node has no links to other broker nodes.
     pub(crate) gateway: Option<Arc<Gateway>>,
-    /// Tells each sweep to who asked: [`crate::Broker::sweeps`].
+    /// Broadcasts each sweep to the subscribers of [`crate::Broker::sweeps`].
     pub(crate) sweeps: broadcast::Sender<Sweep>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// What the driver is made of.
+/// The watch driver's configuration and shared state.
 pub(crate) struct Driver {
     pub(crate) governed: Arc<Governed>,
     pub(crate) addresses: Vec<String>,
     pub(crate) tls: Tls,
-    /// Drawn at each start of the process.
+    /// Generated randomly at each process start.
     pub(crate) incarnation: [u8; 16],
-    /// Where lists of sessions are made, which are in no hurry.
+    /// The runtime for work that is not urgent, such as listing sessions.
     pub(crate) workers: Handle,
-    /// Every gate is shut: say farewell and end.
+    /// Cancelled once every gate is shut, to make the driver send its farewell and exit.
     pub(crate) farewell: CancellationToken,
-    /// End at once.
+    /// Cancelled to make the driver exit immediately.
     pub(crate) kill: CancellationToken,
-    /// Cancelled when this node is no member of the cluster any more.
+    /// Cancelled when this node is no longer a cluster member.
     pub(crate) removed: CancellationToken,
 }
 
@@ -91,7 +92,7 @@ impl Driver {
     }
 
     async fn run(self) {
-        // By itself, so that its looks at the clock do not poll the stream.
+        // A separate task, so that its timer wakeups do not poll the stream.
         tokio::spawn(lease::watch(self.governed.access.clone()));
         tokio::select! {
             biased;
@@ -100,7 +101,7 @@ impl Driver {
         }
     }
 
-    /// Where other broker nodes reach this one; empty: nowhere.
+    /// Returns the address at which other broker nodes reach this one, or an empty string if there is none.
     async fn mesh_address(&self) -> String {
         let Some(gateway) = &self.governed.gateway else { return String::new() };
         gateway.address(&self.addresses).await.unwrap_or_else(|error| {
@@ -109,15 +110,15 @@ impl Driver {
         })
     }
 
-    /// A farewell that no replica takes.
+    /// Completes when no replica has accepted the farewell in time.
     async fn give_up(&self) {
         self.farewell.cancelled().await;
         tokio::time::sleep(FAREWELL_MAX).await;
     }
 
-    /// Opens one stream after the other until one ends for good.
+    /// Reopens the watch stream until the node stops or is removed.
     async fn keep_watching(&self) {
-        // The channels' tasks live on this thread too.
+        // The channels' tasks run on this thread too.
         let channel = ControlChannel::new(&self.addresses, &self.tls, Options::default());
         let channel = match channel {
             Ok(channel) => channel.in_order_of(self.governed.node.0),
@@ -150,7 +151,8 @@ impl Driver {
                 }
             }
             channel.failed(address);
-            // Spread, or all brokers of a lost replica would arrive at the next one together.
+            // Add jitter, so that the brokers of a failed replica do not all reconnect to the next one at
+            // once.
             let jitter = rand::rng().random_range(0.5..1.5);
             tokio::select! {
                 () = tokio::time::sleep(pause.mul_f64(jitter)) => {}

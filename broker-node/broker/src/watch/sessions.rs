@@ -1,4 +1,4 @@
-//! Questions of administrators about sessions, answered from the registry. Those of clients that are away are only counted.
+//! Serves administrators' session queries from the registry. Sessions of offline clients are only counted.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use super::Governed;
 use crate::access::{Entry, Shut};
 use crate::messages::sessions::{Away, Waiting};
 
-/// Sessions of one reply: about 150 bytes each, far below the limit of a message.
+/// The maximum number of sessions per reply. At about 150 bytes each, this is far below the message size
+/// limit.
 const SESSIONS_MAX: usize = 500;
 
-/// Answers one query. Runs on the workers' runtime: a long list is in no hurry.
+/// Responds to one query. Runs on the worker runtime, because a long list is not urgent.
 pub(super) async fn answer(
     governed: Arc<Governed>,
     query: SessionsQuery,
@@ -28,7 +29,7 @@ pub(super) async fn answer(
     if query.action() == Action::Refused {
         let refusals = refusals(&governed, filter, usize::try_from(query.limit).unwrap_or(usize::MAX));
         let reply = SessionsReply { query: query.query, refusals, ..SessionsReply::default() };
-        // The stream may be gone.
+        // The stream may have closed.
         let _ = out.send(v1::BrokerMessage { message: Some(Message::Sessions(reply)) }).await;
         return;
     }
@@ -59,14 +60,14 @@ pub(super) async fn answer(
             refusals: Vec::new(),
         };
         let message = v1::BrokerMessage { message: Some(Message::Sessions(reply)) };
-        // The stream may be gone; then nobody waits for the rest.
+        // If the stream has closed, nobody is waiting for the rest.
         if out.send(message).await.is_err() || rest.is_empty() {
             return;
         }
     }
 }
 
-/// The last clients that were refused.
+/// Returns the most recently rejected clients.
 fn refusals(governed: &Governed, filter: Option<&Filter>, count: usize) -> Vec<v1::Refusal> {
     let (refusals, count) = (&governed.access.refusals, count.min(SESSIONS_MAX));
     let last = match filter {
@@ -112,7 +113,7 @@ fn find(governed: &Governed, filter: Option<&Filter>) -> Vec<Arc<Entry>> {
             for fingerprint in &fingerprints(wanted) {
                 governed.access.registry.of_fingerprint(fingerprint).iter().for_each(&mut take);
             }
-            // One may have a certificate and a password that are both wanted.
+            // A session may match by both its certificate and its password.
             found.sort_unstable_by_key(|entry| entry.id);
             found.dedup_by_key(|entry| entry.id);
         }
@@ -125,7 +126,7 @@ fn find(governed: &Governed, filter: Option<&Filter>) -> Vec<Arc<Entry>> {
     found
 }
 
-/// Sessions of clients that are away.
+/// Counts the sessions of offline clients, and their queued messages.
 fn count_waiting(governed: &Governed, filter: Option<&Filter>) -> Waiting {
     let Some(Filter::Fingerprints(wanted)) = filter else {
         let view = governed.access.view.load_full();
@@ -141,7 +142,7 @@ fn count_waiting(governed: &Governed, filter: Option<&Filter>) -> Waiting {
     let wanted = fingerprints(wanted);
     let mut all = Waiting::default();
     for fingerprint in &wanted {
-        // One that has a certificate and a password that are both wanted counts once.
+        // Count a session once, even if both its certificate and its password match.
         let is_meant =
             |away: &Away| away.principal.fingerprints().find(|of| wanted.contains(of)) == Some(*fingerprint);
         let of_one = governed.sessions.count(Some(fingerprint), &is_meant);
@@ -154,7 +155,7 @@ fn count_waiting(governed: &Governed, filter: Option<&Filter>) -> Waiting {
 fn matches(view: &View, filter: &Filter, principal: &Principal, client_id: &ClientId) -> bool {
     match filter {
         Filter::All(all) => *all,
-        // Nobody knows what connected clients subscribe to but their own tasks.
+        // Only a connected client's own task knows its subscriptions.
         Filter::Fingerprints(_) | Filter::TopicMap(_) => false,
         Filter::Tenant(tenant) => principal.tenant.as_ref() == tenant,
         Filter::Authority(authority) => {

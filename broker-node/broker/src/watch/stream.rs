@@ -1,4 +1,4 @@
-//! One watch stream: events in, acknowledgements out, and the lease.
+//! One watch stream, which receives events, sends acknowledgements and renews the lease.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -18,39 +18,40 @@ use super::apply::{self, Applied};
 use super::{Driver, messages, sessions};
 use crate::clock::{self, Now, duration_millis};
 
-/// Messages that may wait for the network. They are small, and few unless sessions are listed.
+/// The capacity of the outbound queue. Messages are small, and few unless sessions are being listed.
 const OUTBOUND_MAX: usize = 256;
-/// A replica that does not take what we send for this long is lost.
+/// A replica that accepts no messages for this long is considered lost.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// A replica that does not open the stream within this time is lost.
+/// A replica that does not open the stream within this time is considered lost.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a last word may take.
+/// How long to wait for the farewell to be delivered.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 const USAGE_MAX: usize = 4096;
-/// Renewals in one lease.
+/// The number of renewals per lease period.
 const RENEWALS: u32 = 3;
 
 /// Why a stream ended.
 pub(super) enum Ended {
-    /// The node says farewell.
+    /// The node is shutting down.
     Farewell,
-    /// An event said that the cluster removed this node. That a replica does not know it proves nothing: it may lag.
+    /// An event reported that this node was removed from the cluster. A replica that does not recognize the
+    /// node is no proof of that, because it may be lagging.
     Removed,
-    /// Another replica may do better. `served`: this one had granted a lease.
-    /// `is_unknown`: the replica does not know this node.
+    /// The stream failed, and another replica may work. `served` is whether this replica had granted a lease,
+    /// and `is_unknown` whether it does not recognize this node.
     Lost { reason: String, served: bool, is_unknown: bool },
 }
 
 struct Stream<'a> {
     driver: &'a Driver,
     out: mpsc::Sender<v1::BrokerMessage>,
-    /// Renewals that are not answered, with the moment before each was sent.
+    /// Outstanding renewals, each with the time just before it was sent.
     renewals: VecDeque<(u64, Now)>,
-    /// The number of the last renewal of this process, on whatever stream.
+    /// The sequence number of this process's last renewal, on any stream.
     sequence: &'a mut u64,
     pauses: &'a mut Pauses,
-    /// The chunks of a snapshot that is not complete.
+    /// The chunks received so far of an incomplete snapshot.
     snapshot: Option<Vec<Change>>,
     taps: messages::Taps,
     heard: Instant,
@@ -61,9 +62,11 @@ struct Stream<'a> {
     is_removed: bool,
 }
 
-/// Watches through one replica until that fails. `sequence` is the number of the last renewal of this process: a
-/// number that came again would name two moments, and the leader would count the lease from the wrong one. `pauses` outlives
-/// the stream, because a pause often ends it.
+/// Watches through one replica until the stream ends.
+///
+/// `sequence` is the number of this process's last renewal. A reused number would refer to two points in
+/// time, and the leader would count the lease from the wrong one. `pauses` outlives the stream, because a
+/// pause often ends it.
 pub(super) async fn watch(
     driver: &Driver,
     replica: Channel,
@@ -103,7 +106,7 @@ impl Stream<'_> {
         outbound: mpsc::Receiver<v1::BrokerMessage>,
     ) -> Result<(), Status> {
         let governed = &self.driver.governed;
-        // In the queue before the stream opens: a server may want it before it answers.
+        // Queue this before opening the stream, because a server may wait for it before responding.
         self.send(Outbound::Hello(Hello {
             incarnation: self.driver.incarnation.to_vec().into(),
             revision: governed.access.view.load().revision().0,
@@ -153,7 +156,7 @@ impl Stream<'_> {
         }
     }
 
-    /// A replica that is silent, or that has lost its leader, keeps a stream open that renews nothing.
+    /// Detects a replica that is silent or has lost its leader. Its stream stays open but renews nothing.
     fn check_life(&self) -> Result<(), Status> {
         let lease = self.lease();
         if self.heard.elapsed() > lease {
@@ -176,13 +179,14 @@ impl Stream<'_> {
             no_link_to: governed.no_link_to(),
         };
         self.renewed = tokio::time::Instant::now();
-        // The lease counts from before the request leaves.
+        // The lease counts from before the request is sent.
         self.renewals.push_back((*self.sequence, clock::now()));
         self.send(Outbound::Renew(renew)).await
     }
 
-    /// It is `time_ms` at the replica. Where that shows that this machine was paused, the view may be behind by as much: nobody
-    /// new is let in by it until another lease is granted, which is asked for at once.
+    /// Detects a pause of this machine from the replica's clock, `time_ms`. After a pause, the view may be
+    /// stale by as much, so no new clients are accepted until another lease is granted. A renewal is
+    /// requested immediately.
     fn look_for_pause(&mut self, time_ms: u64) {
         let Some(paused_ms) = self.pauses.heard(clock::now(), time_ms) else { return };
         tracing::warn!(
@@ -192,7 +196,7 @@ impl Stream<'_> {
         let governed = &self.driver.governed;
         governed.metrics.pauses.inc();
         governed.access.freshness.doubt();
-        // The answers to these may have been on their way before the pause.
+        // The responses to these may have been sent before the pause.
         self.renewals.clear();
         self.renew_at = tokio::time::Instant::now();
     }
@@ -204,12 +208,13 @@ impl Stream<'_> {
             }
             self.renewals.pop_front();
             if sequence == grant.sequence {
-                // First, so that no client publishes before the time is known.
+                // Do this first, so that no client publishes before the cluster time is known.
                 self.driver.governed.epoch.observe(sent, clock::now(), cluster_time_ms);
                 self.driver.governed.access.freshness.grant(sent, grant.lease_ms);
                 self.pauses.granted(sent, time_ms);
                 self.served = true;
-                // The lease may be shorter than this broker knew when it asked: before its first view it knows none.
+                // The lease may be shorter than this broker assumed when it sent the renewal: before its
+                // first view, it does not know the duration.
                 let next = self.renewed + Duration::from_millis(grant.lease_ms) / RENEWALS;
                 self.renew_at = self.renew_at.min(next);
             }
@@ -246,7 +251,7 @@ impl Stream<'_> {
                 self.driver.workers.spawn(messages::publish(governed.clone(), order, self.out.clone()));
                 Ok(())
             }
-            // Of a newer control plane.
+            // An unknown message from a newer control plane.
             None => Ok(()),
         }
     }
@@ -268,7 +273,7 @@ impl Stream<'_> {
         self.acknowledge(applied).await
     }
 
-    /// First the word that the gates are shut, then the work of closing.
+    /// Acknowledges that the gates are shut, then closes the connections.
     async fn acknowledge(&mut self, applied: Applied) -> Result<(), Status> {
         let ack = Ack { revision: applied.revision, cuts: applied.cuts.clone() };
         let sent = self.send(Outbound::Ack(ack)).await;
@@ -292,11 +297,11 @@ impl Stream<'_> {
         sent
     }
 
-    /// The last word, and a moment for it to arrive.
+    /// Sends the farewell, and waits briefly for it to arrive.
     async fn say_farewell(&mut self, mut inbound: Streaming<v1::ControlMessage>) -> Result<(), Status> {
         self.report_usage().await?;
         self.send(Outbound::Farewell(Farewell {})).await?;
-        // Ends our half of the stream once everything is sent.
+        // Dropping the sender closes our half of the stream once everything is sent.
         self.out = mpsc::channel(1).0;
         let drained = async { while let Ok(Some(_)) = inbound.message().await {} };
         let _ = tokio::time::timeout(FAREWELL_TIMEOUT, drained).await;
@@ -312,8 +317,8 @@ fn decode(events: &[bytes::Bytes]) -> Result<Vec<Event>, Status> {
     events.iter().map(decode).collect()
 }
 
-/// An event that is not understood must not be passed over: the lease must not be renewed on top of it. Another
-/// replica, or a snapshot, may do better.
+/// Returns the error for an unreadable event. It must not be skipped, and the lease must not be renewed past
+/// it. Another replica, or a snapshot, may work.
 fn broken(what: &str) -> Status {
     tracing::error!(what, "the control plane sent what cannot be read");
     Status::data_loss(what)

@@ -1,4 +1,4 @@
-//! Enhanced authentication where the control plane cannot be asked; with it, see `tests/cluster/passwords.rs`.
+//! Enhanced authentication without a control plane. For tests with one, see `tests/cluster/passwords.rs`.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 
 const SCRAM: &str = "SCRAM-SHA-256";
-/// What a client makes of the right password, and of a wrong one.
+/// The client keys for the correct password and a wrong one.
 const RIGHT: [u8; 32] = [7; 32];
 const WRONG: [u8; 32] = [8; 32];
 
@@ -32,7 +32,7 @@ fn text(text: &str) -> Vec<u8> {
     [&length.to_be_bytes(), text.as_bytes()].concat()
 }
 
-/// CONNECT of a client called `a`.
+/// Builds a CONNECT with client ID `a`.
 fn connect_by(method: &str, data: &str) -> Vec<u8> {
     packet(0x10, &[&b"\0\x04MQTT\x05\x02\0\x3c"[..], &properties(method, data), &text("a")].concat())
 }
@@ -41,7 +41,7 @@ fn connect(data: &str) -> Vec<u8> {
     connect_by(SCRAM, data)
 }
 
-/// Sends it; the reason code of CONNACK, after which the stream ends.
+/// Sends `connect`, and returns the CONNACK reason code after checking that the stream ends.
 async fn refused(bench: &Bench, connect: &[u8]) -> u8 {
     let mut client = bench.socket().await;
     client.send(connect).await;
@@ -51,7 +51,7 @@ async fn refused(bench: &Bench, connect: &[u8]) -> u8 {
     body[1]
 }
 
-/// A whole exchange of a client that has this key for its password; the reason code of CONNACK.
+/// Runs a full exchange with this client key, and returns the CONNACK reason code.
 async fn log_in(bench: &Bench, username: &str, client_key: [u8; 32]) -> u8 {
     let mut client = bench.socket().await;
     client.send(&connect(&format!("n,,n={username},r=x"))).await;
@@ -70,7 +70,7 @@ async fn log_in(bench: &Bench, username: &str, client_key: [u8; 32]) -> u8 {
     body[1]
 }
 
-/// Of a node that knows the password of `pump`, and cannot ask for others.
+/// Starts a node that knows the password of `pump` and cannot look up others.
 fn bench(limits: Limits) -> Bench {
     let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
     let mut stored_key = [0; 32];
@@ -89,7 +89,7 @@ fn bench(limits: Limits) -> Bench {
     bench
 }
 
-/// Device, client id and cause of each, the first one first.
+/// Returns the device, client ID and cause of each rejection, oldest first.
 fn told(bench: &Bench) -> Vec<(String, String, String)> {
     let last = bench.node.access.refusals.last(usize::MAX).into_iter().rev();
     last.map(|refusal| (refusal.who(), refusal.client_id, refusal.cause)).collect()
@@ -135,7 +135,7 @@ async fn without_the_control_plane_nobody_has_a_password() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     assert_eq!(refused(&bench, &connect("n,,n=pump,r=x")).await, 0x88);
     assert_eq!(bench.node.metrics.authentications.no_answer.get(), 1);
-    // A name that none can have is not looked up: it is challenged like any other.
+    // An invalid username is not looked up, but is challenged like any other.
     let mut client = bench.socket().await;
     client.send(&connect("n,,n=no such,r=x")).await;
     assert_eq!(client.receive().await.expect("a challenge").0, 0xf0);

@@ -1,4 +1,4 @@
-//! A node without a control plane, and a client that speaks bytes.
+//! A node without a control plane, and a byte-level client.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::transport::tls::tests::certificates::{self_signed_ca, view};
 use crate::transport::tls::{Carries, ServerCertificate, provider};
 use crate::transport::websocket::Terms;
 
-/// Nothing takes longer unless it hangs.
+/// A timeout that only a hang exceeds.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(super) struct Bench {
@@ -33,14 +33,14 @@ pub(super) struct Bench {
     pub(super) ws: SocketAddr,
     pub(super) wss: SocketAddr,
     pub(super) quic: SocketAddr,
-    /// With data streams.
+    /// The QUIC listener that allows data streams.
     pub(super) multi_stream: SocketAddr,
     pub(super) proxied: SocketAddr,
     pub(super) proxied_tls: SocketAddr,
 }
 
 impl Bench {
-    /// A fresh node that takes clients without a certificate.
+    /// Starts a fresh node that accepts clients without a certificate.
     pub(super) fn new(limits: Limits, changes: impl IntoIterator<Item = Change>) -> Bench {
         Bench::with_strategy(Strategy::default(), limits, changes)
     }
@@ -53,7 +53,7 @@ impl Bench {
         Bench::around(limits, changes, |limits, certificate| alone(limits, shared_strategy, certificate))
     }
 
-    /// With a control plane that has the log of messages, and nothing else.
+    /// Starts a node whose control plane only provides the message log.
     pub(super) fn with_log(
         channel: ControlChannel,
         limits: Limits,
@@ -125,7 +125,7 @@ impl Bench {
         client
     }
 
-    /// A client that is let in, and whether it was told of a session.
+    /// Returns an accepted client and its Session Present flag.
     pub(super) async fn tcp_with(&self, client_id: &str, connect: Connect) -> (Client<TcpStream>, bool) {
         let mut client = self.socket().await;
         let (present, reason) = client.connect_with(client_id, connect).await;
@@ -144,7 +144,7 @@ impl Bench {
         Ok(Client { stream: secure(self.tls, config).await? })
     }
 
-    /// As the watch driver applies an event; the number of sessions that were cut.
+    /// Applies an event as the watch driver does, and returns the number of sessions cut.
     pub(super) fn apply(&self, change: Change) -> u64 {
         let revision = Revision(self.node.access.view.load().revision().0 + 1);
         let (actor, action) = (String::new(), String::new());
@@ -169,12 +169,12 @@ impl Bench {
     }
 }
 
-/// What a CONNECT asks for.
+/// The options of a CONNECT.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Connect {
     pub(super) clean_start: bool,
     pub(super) expiry_s: u32,
-    /// Of a will of `gone` to `will`.
+    /// If set, adds a will with payload `gone`, topic `will` and this delay.
     pub(super) will_delay_s: Option<u32>,
 }
 
@@ -188,7 +188,7 @@ pub(super) async fn secure(
     TlsConnector::from(config.clone()).connect(name, socket).await
 }
 
-/// An MQTT 5.0 client by hand.
+/// A minimal MQTT 5.0 client.
 pub(super) struct Client<S> {
     pub(super) stream: S,
 }
@@ -199,12 +199,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.stream.flush().await.expect("it is sent");
     }
 
-    /// The reason code of CONNACK.
+    /// Connects, and returns the CONNACK reason code.
     pub(super) async fn connect(&mut self, client_id: &str) -> u8 {
         self.connect_with(client_id, Connect { clean_start: true, ..Connect::default() }).await.1
     }
 
-    /// Session Present and the reason code of CONNACK.
+    /// Connects, and returns Session Present and the CONNACK reason code.
     pub(super) async fn connect_with(&mut self, client_id: &str, connect: Connect) -> (bool, u8) {
         let will_flag = if connect.will_delay_s.is_some() { 4 } else { 0 };
         let flags = u8::from(connect.clean_start) << 1 | will_flag;
@@ -223,12 +223,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         (body[0] == 1, body[1])
     }
 
-    /// With QoS 1; the reason code of SUBACK.
+    /// Subscribes at QoS 1, and returns the SUBACK reason code.
     pub(super) async fn subscribe(&mut self, filter: &str) -> u8 {
         self.subscribe_with(filter, 1).await
     }
 
-    /// With these Subscription Options; the reason code of SUBACK.
+    /// Subscribes with these Subscription Options, and returns the SUBACK reason code.
     pub(super) async fn subscribe_with(&mut self, filter: &str, options: u8) -> u8 {
         let mut body = vec![0, 1, 0, 0, short(filter.len())];
         body.extend(filter.as_bytes());
@@ -239,7 +239,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         body[3]
     }
 
-    /// With QoS 1; PUBACK is not awaited.
+    /// Publishes at QoS 1 without waiting for PUBACK.
     pub(super) async fn publish(&mut self, topic: &str, payload: &[u8]) {
         let mut body = vec![0, short(topic.len())];
         body.extend(topic.as_bytes());
@@ -248,12 +248,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.send(&packet(0x32, &body)).await;
     }
 
-    /// With QoS 0.
+    /// Publishes at QoS 0.
     pub(super) async fn publish_lossy(&mut self, topic: &str, payload: &[u8]) {
         self.publish_by(0x30, topic, payload).await;
     }
 
-    /// With QoS 0 and RETAIN.
+    /// Publishes at QoS 0 with RETAIN.
     pub(super) async fn publish_retained(&mut self, topic: &str, payload: &[u8]) {
         self.publish_by(0x31, topic, payload).await;
     }
@@ -271,7 +271,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         assert_eq!(self.receive().await, Some((0xd0, vec![])));
     }
 
-    /// First byte and body of the next packet; `None` at the end of the stream.
+    /// Returns the first byte and body of the next packet, or `None` at the end of the stream.
     pub(super) async fn receive(&mut self) -> Option<(u8, Vec<u8>)> {
         tokio::time::timeout(PATIENCE, self.receive_without_end()).await.expect("something comes")
     }
@@ -292,7 +292,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Some((first, body))
     }
 
-    /// DISCONNECT with this reason, and then the end.
+    /// Expects a DISCONNECT with this reason, then the end of the stream.
     pub(super) async fn is_cut(&mut self, reason: u8) {
         let (first, body) = self.receive().await.expect("a last word");
         assert_eq!((first, body.first().copied()), (0xe0, Some(reason)));
@@ -300,7 +300,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 }
 
-/// CONNECT of MQTT 5.0.
+/// Builds an MQTT 5.0 CONNECT.
 pub(super) fn connect(client_id: &str) -> Vec<u8> {
     let mut body = vec![0, 4, b'M', b'Q', b'T', b'T', 5, 2, 0, 60, 0, 0, short(client_id.len())];
     body.extend(client_id.as_bytes());

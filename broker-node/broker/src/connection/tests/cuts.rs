@@ -39,7 +39,7 @@ async fn a_suspended_certificate_is_cut_and_refused_and_let_in_again() {
         assert_eq!(bench.apply(denied(&leaf)), 1);
         session.is_cut(0x98).await;
         bystander.ping().await;
-        // Clients that give up after an alert come back by themselves after this.
+        // Clients that give up after a TLS alert still reconnect after a CONNACK rejection.
         let mut again = bench.handshake(&config).await.expect("it is only suspended");
         assert_eq!(again.connect("session").await, 0x87);
         assert_eq!(bench.apply(Change::Allowed(leaf.fingerprint())), 0);
@@ -97,7 +97,7 @@ async fn nothing_passes_a_shut_gate() {
     let bench = Bench::new(Limits::default(), [optional()]);
     let (mut subscriber, mut publisher) = (bench.tcp("subscriber").await, bench.tcp("publisher").await);
     subscriber.subscribe("t").await;
-    // The task sleeps on: it is not woken before the packet comes.
+    // Shut the gate without waking the task, which sleeps until the packet arrives.
     bench.node.access.registry.each(|entry| {
         if entry.client_id.as_bytes() == b"publisher" {
             assert!(entry.gate.shut(Shut::Denied));
@@ -115,7 +115,7 @@ async fn what_was_sent_before_a_take_over_passes_unless_the_credential_ends() {
     subscriber.subscribe("t").await;
     for (ended, reason) in [(None, 0x8e), (Some(Shut::Denied), 0x98)] {
         let mut publisher = bench.tcp("publisher").await;
-        // The task sleeps on: it is not woken before the packet comes.
+        // Shut the gate without waking the task, which sleeps until the packet arrives.
         bench.node.access.registry.each(|entry| {
             if entry.client_id.as_bytes() == b"publisher" {
                 assert!(entry.gate.shut(Shut::TakenOver));
@@ -188,13 +188,13 @@ async fn the_closing_word_comes_after_what_the_client_has_not_read() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     one.subscribe("t").await;
-    // More than the sockets hold, so that the broker has some of it left to write.
+    // Send more than the socket buffers hold, so that the broker has unwritten data.
     let payload = vec![0; 60_000];
     while bench.node.metrics.dropped.get() == 0 {
         two.publish_lossy("t", &payload).await;
         two.ping().await;
     }
-    // PINGRESP is the server's.
+    // Only a server may send PINGRESP.
     one.send(&[0xd0, 0]).await;
     bench.until("an end", |node| node.access.registry.len() == 1).await;
     let mut last = None;

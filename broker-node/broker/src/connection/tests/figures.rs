@@ -1,4 +1,4 @@
-//! `$SYS`: what a client is told of its tenant.
+//! The `$SYS` statistics that a client receives about its tenant.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use crate::config::Limits;
 use crate::messages::figures;
 use crate::transport::tls::tests::certificates::setting;
 
-/// Ten seconds, and more.
+/// At least ten seconds' worth of messages.
 const MESSAGES_MAX: usize = 8 * 50 * 10;
 
-/// A PUBLISH of MQTT 5.0 without its first byte and its length.
+/// Builds an MQTT 5.0 PUBLISH without its fixed header.
 fn body(figure: &str, value: &str) -> Vec<u8> {
     let topic = format!("$SYS/broker/{figure}");
     let len = u8::try_from(topic.len()).expect("short");

@@ -19,7 +19,7 @@ fn bench(limits: Limits) -> Bench {
     Bench::new(limits, [setting("client_certificate", "optional")])
 }
 
-/// What comes until the stream ends, by order or by reset.
+/// Reads until the stream is closed or reset.
 async fn rest(stream: &mut TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     let end = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut bytes)).await;
@@ -44,7 +44,7 @@ async fn stalled_handshakes_stand_in_nobodys_way() {
     let mut stalled = Vec::new();
     for number in 0..300 {
         let mut stream = TcpStream::connect(bench.tls).await.expect("it listens");
-        // Some say nothing, some stop within the record.
+        // Some clients send nothing, and others stop mid-record.
         if number % 2 == 0 {
             stream.write_all(&[0x16, 0x03, 0x01, 0x02]).await.expect("it is sent");
         }
@@ -99,7 +99,7 @@ async fn a_certificate_that_must_be_looked_up_waits_for_nobody() {
         let leaf = version_1();
         let mut stranger =
             bench.handshake(&client(Some(&leaf), version)).await.expect("its signature is good");
-        // There is no control plane to ask.
+        // There is no control plane for the lookup.
         assert_eq!(stranger.connect("stranger").await, 0x88);
         bench.apply(revoked(&leaf));
         if let Ok(mut again) = bench.handshake(&client(Some(&leaf), version)).await {
@@ -132,12 +132,12 @@ async fn connections_beyond_the_rate_are_closed_at_once() {
     two.ping().await;
 }
 
-/// What is logged by this thread.
+/// Captures this thread's log output.
 #[derive(Clone, Default)]
 pub(super) struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
-    /// Until the guard is dropped.
+    /// Captures logs until the guard is dropped.
     pub(super) fn listen(level: Level) -> (Log, DefaultGuard) {
         let log = Log::default();
         let writer = log.clone();
@@ -172,7 +172,8 @@ async fn the_operator_is_told_once_why_a_handshake_fails_and_what_to_do() {
         plain.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("it is sent");
         rest(&mut plain).await;
         bench.handshake(&client(None, &TLS12)).await.err().expect("it shows no certificate");
-        // A whole record, and nothing after it; and nothing at all, as balancers do to see whether somebody listens.
+        // One client stalls after a complete record. The other sends nothing, like a load balancer's health
+        // check.
         let mut stalled = TcpStream::connect(bench.tls).await.expect("it listens");
         stalled.write_all(&[0x16, 3, 1, 0, 1, 1]).await.expect("it is sent");
         let mut silent = TcpStream::connect(bench.tls).await.expect("it listens");

@@ -1,4 +1,4 @@
-//! Sessions in the replicated log, on nodes that share nothing but that.
+//! Sessions in the message log, on nodes that share nothing else.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::transport::tls::tests::certificates::{Authority, setting};
 use crate::transport::tls::tests::client;
 
 const LASTING: Connect = Connect { clean_start: false, expiry_s: 3600, will_delay_s: None };
-/// Long enough for whatever must not come.
+/// Long enough to show that nothing arrives.
 const MOMENT: Duration = Duration::from_millis(100);
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -29,7 +29,7 @@ fn node(replica: &Replica) -> Bench {
     Bench::with_log(replica.channel(), Limits::default(), settings())
 }
 
-/// The payload of the next PUBLISH, its first byte and its packet identifier. It is not acknowledged.
+/// Returns the first byte, packet identifier and payload of the next PUBLISH, without acknowledging it.
 async fn receive<S: Stream>(client: &mut Client<S>) -> (u8, u16, Vec<u8>) {
     let (first, body) = client.receive().await.expect("a PUBLISH");
     assert_eq!(first >> 4, 3, "{first:x} {body:?}");
@@ -40,7 +40,7 @@ async fn receive<S: Stream>(client: &mut Client<S>) -> (u8, u16, Vec<u8>) {
     (first, u16::from_be_bytes([body[at], body[at + 1]]), body[at + 3..].to_vec())
 }
 
-/// The same, and PUBACK.
+/// Receives and acknowledges a QoS 1 PUBLISH, and returns its payload.
 async fn take<S: Stream>(client: &mut Client<S>) -> Vec<u8> {
     let (first, id, payload) = receive(client).await;
     assert_eq!(first & 6, 2, "QoS 1");
@@ -175,7 +175,7 @@ async fn what_is_retained_is_read_from_the_log() {
         two.publish_retained(&format!("t/{number:02}"), &[number]).await;
     }
     two.publish_retained("t/50", b"").await;
-    // QoS 0 is not answered: the last one is.
+    // QoS 0 is not acknowledged, so send the last message at QoS 1.
     two.send(&[0x33, 9, 0, 3, b't', b'/', b'x', 0, 8, 0, b'x']).await;
     assert_eq!(two.receive().await, Some((0x40, vec![0, 8, 0x10])));
     let mut one = b.tcp("one").await;
@@ -223,7 +223,7 @@ async fn what_a_limit_refuses_is_refused_to_the_client() {
     assert_eq!(reason, 0x97);
 }
 
-/// More than finds room in the session, or here.
+/// Sends more messages than the session or the node can buffer.
 #[tokio::test]
 async fn a_slow_client_gets_everything_in_order() {
     const MESSAGES: u16 = 1_000;
@@ -295,7 +295,7 @@ async fn a_client_id_belongs_to_its_device() {
     first.is_cut(0x8e).await;
     second.ping().await;
 
-    // The log has heard of its end, and the node has not.
+    // The log knows that the credential was revoked, but the node does not yet.
     let revision = b.node.access.view.load().revision().0 + 1;
     replica.purge(Purge { fingerprint: Fingerprint(one.fingerprint().0), revision, publishes_wills: true });
     let mut again = b.handshake(&of_one).await.expect("it is accepted");
@@ -307,7 +307,7 @@ async fn a_client_id_belongs_to_its_device() {
     assert_eq!(connected, (false, 0), "it is judged again, and its session is gone");
 }
 
-/// Numbers of messages that come, until the last one.
+/// Collects the numbers of incoming messages, up to `last`.
 async fn take_until<S: Stream>(client: &mut Client<S>, last: u16, numbers: &mut Vec<u16>) {
     while numbers.last() != Some(&last) {
         numbers.push(u16::from_be_bytes(take(client).await.try_into().expect("a number")));
@@ -356,7 +356,7 @@ async fn a_session_that_moves_from_node_to_node_misses_nothing() {
     let mut numbers = Vec::new();
     let moves = async {
         for round in 1..20_u64 {
-            // Sometimes the connection before is still there.
+            // Sometimes the previous connection is still open.
             let rest = Duration::from_millis(round % 7 * 5);
             let _ = tokio::time::timeout(rest, take_until(&mut one, MESSAGES - 1, &mut numbers)).await;
             let (next, present) = nodes[usize::from(round % 2 == 1)].tcp_with("one", LASTING).await;
@@ -391,10 +391,10 @@ async fn who_was_connected_before_the_setting_stays_until_the_client_is_back() {
     one.is_cut(0x8e).await;
 }
 
-/// A client of QoS 2, across its connections.
+/// The state of a QoS 2 client across connections.
 #[derive(Default)]
 struct Exact {
-    /// Identifiers of messages for which PUBREL did not come.
+    /// The identifiers of messages that await PUBREL.
     open: Vec<u16>,
     numbers: Vec<u16>,
 }
@@ -451,7 +451,7 @@ async fn a_session_that_moves_gets_qos_2_exactly_once() {
     assert_eq!(client.numbers, Vec::from_iter(0..MESSAGES));
 }
 
-/// Its pings are not read either.
+/// Backpressure also stops the client's pings from being read.
 #[tokio::test]
 async fn who_is_not_read_because_of_the_log_is_not_cut_for_silence() {
     let replica = Replica::start().await;

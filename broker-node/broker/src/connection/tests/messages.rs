@@ -31,7 +31,7 @@ async fn what_a_session_refuses_or_loses_is_counted_while_it_lives() {
     assert_eq!(one.subscribe(&"/".repeat(128)).await, 0x8f);
     bench.until("a counted filter", |node| node.metrics.limits.filters.get() == 1).await;
     assert_eq!(one.subscribe("t").await, 1);
-    // The subscriber reads nothing: its socket fills, then its queue, and more than the queue holds is dropped.
+    // The subscriber does not read, so its socket fills, then its queue, and further messages are dropped.
     let dropped = |node: &crate::node::Node| node.metrics.dropped.get();
     let payload = vec![0; 60_000];
     for _ in 0..2_000 {
@@ -205,7 +205,7 @@ async fn what_came_before_the_end_counts_though_it_had_to_wait() {
     assert_eq!((witness.subscribe("t").await, witness.subscribe("will").await), (1, 1));
     let with_will = Connect { clean_start: true, expiry_s: 0, will_delay_s: Some(0) };
     let (mut hasty, _) = bench.tcp_with("hasty", with_will).await;
-    // At once come 20; the others wait, and DISCONNECT behind them.
+    // The first 20 pass immediately. The rest are delayed, and DISCONNECT follows them.
     for _ in 0..30 {
         hasty.publish_lossy("t", b"m").await;
     }
@@ -216,6 +216,6 @@ async fn what_came_before_the_end_counts_though_it_had_to_wait() {
         assert_eq!((first, body.last()), (0x30, Some(&b'm')));
     }
     bench.until("its end", |node| node.access.registry.len() == 1).await;
-    // No will came.
+    // No will was published.
     witness.ping().await;
 }

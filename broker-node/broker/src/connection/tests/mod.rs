@@ -1,4 +1,4 @@
-//! Whole connections over loopback, against a node whose view the test holds in its hands.
+//! End-to-end connection tests over loopback, against a node whose view the test controls.
 
 mod authenticate;
 mod bench;

@@ -1,4 +1,4 @@
-//! Clients behind a balancer that speaks the PROXY protocol.
+//! Clients behind a load balancer that uses the PROXY protocol.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ async fn the_client_is_shown_and_limited_by_its_own_address() {
     let again = behind(&bench, header("203.0.113.7").as_bytes()).await;
     is_closed(again.stream).await;
     assert_eq!(bench.node.metrics.limits.connections_per_address.get(), 1);
-    // A balancer that speaks for itself is counted as what it is.
+    // A load balancer's own connection is counted under its own address.
     let mut own = behind(&bench, b"PROXY UNKNOWN\r\n").await;
     assert_eq!(own.connect("own").await, 0);
     drop(one);
@@ -81,7 +81,7 @@ async fn without_a_header_or_with_a_slow_one_it_is_closed() {
     is_closed(behind(&bench, b"PROXY TCP4 203.0").await.stream).await;
     is_closed(behind(&bench, b"").await.stream).await;
     bench.until("two more", |node| node.metrics.handshakes.timed_out.get() == 2).await;
-    // And where none is expected, none is taken.
+    // A listener that expects no header rejects one.
     let mut stream = TcpStream::connect(bench.tcp).await.expect("it listens");
     stream.write_all(header("203.0.113.7").as_bytes()).await.expect("it is sent");
     is_closed(stream).await;

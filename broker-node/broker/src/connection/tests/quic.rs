@@ -1,4 +1,4 @@
-//! The same over QUIC, through quinn's client.
+//! Connection tests over QUIC, using quinn's client.
 
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
@@ -37,7 +37,7 @@ pub(super) fn with_authority() -> (Bench, Leaf) {
     (Bench::new(Limits::default(), [known, optional()]), leaf)
 }
 
-/// With that ALPN; of its own, and with the tickets of `config`.
+/// Connects from a new endpoint with this ALPN protocol, sharing the session tickets of `config`.
 pub(super) async fn dial(
     address: SocketAddr,
     config: &Arc<ClientConfig>,
@@ -61,7 +61,7 @@ pub(super) async fn closed(connection: &quinn::Connection) -> ConnectionError {
     tokio::time::timeout(PATIENCE, connection.closed()).await.expect("it ends")
 }
 
-/// Refused within the handshake, which a client of TLS 1.3 may learn after it.
+/// Expects a rejection in the handshake, which a TLS 1.3 client may only see afterwards.
 async fn refused(bench: &Bench, config: &Arc<ClientConfig>) -> ConnectionError {
     match dial(bench.quic, config, "mqtt").await {
         Ok(connection) => closed(&connection).await,
@@ -69,7 +69,7 @@ async fn refused(bench: &Bench, config: &Arc<ClientConfig>) -> ConnectionError {
     }
 }
 
-/// Was it closed by the server with this alert of TLS, RFC 9001 section 4.8?
+/// Returns whether the server closed the connection with this TLS alert (RFC 9001 section 4.8).
 fn is_alert(error: &ConnectionError, alert: AlertDescription) -> bool {
     let code = TransportErrorCode::crypto(alert.into());
     matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == code)
@@ -86,7 +86,7 @@ async fn messages_pass_to_and_from_tcp() {
     assert_eq!(names, ["QUIC"]);
     let mut tcp = bench.tcp("tcp").await;
     tcp.subscribe("t").await;
-    // Larger than the windows.
+    // Larger than the flow control windows.
     for size in [10, 900_000] {
         tcp.publish("t", &vec![7; size]).await;
         let (_, body) = one.receive().await.expect("PUBLISH");
@@ -98,7 +98,7 @@ async fn messages_pass_to_and_from_tcp() {
     one.publish("t", &[9; 900_000]).await;
     let (_, body) = tcp.receive().await.expect("PUBLISH");
     assert!(body.ends_with(&[9; 900_000]));
-    // One stream, and nothing beside it.
+    // Only one stream is allowed, and no datagrams.
     assert_eq!(connection.max_datagram_size(), None);
     let (mut second, mut uni) = (Box::pin(connection.open_bi()), Box::pin(connection.open_uni()));
     bench.tcp("later").await.ping().await;
@@ -150,7 +150,7 @@ async fn a_refused_certificate_is_told_with_its_cause_and_no_other_device() {
         refused(&bench, &client(Some(&old), &TLS13)).await;
         refused(&bench, &stolen).await;
         dial(bench.quic, &anonymous, "h3").await.expect_err("another protocol");
-        // Not by QUIC, and on the same thread.
+        // A failure over TCP, on the same thread.
         let mut plain = TcpStream::connect(bench.tls).await.expect("it listens");
         plain.write_all(&[0x10, 0x12]).await.expect("it is sent");
         expected.extend([

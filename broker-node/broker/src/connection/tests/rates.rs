@@ -1,4 +1,4 @@
-//! How often an address may connect, over every kind of listener.
+//! Per-address connection rate limits, on every kind of listener.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 use crate::transport::tls::tests::client;
 
-/// A second's worth at once, and the one that is due.
+/// The burst size: one second's worth, plus the one that is due.
 const AT_ONCE: u64 = 3;
 const TRIES: u64 = 8;
 
@@ -54,7 +54,7 @@ async fn who_connects_too_often_is_closed_and_others_are_not() {
             streams.push(from([127, 0, 0, 1], to).await);
         }
         bench.until("all are judged", |node| node.metrics.connections.get() + refused(&bench) >= TRIES).await;
-        // A slow machine may let more in.
+        // A slow machine may accept more.
         let let_in = TRIES - refused(&bench);
         assert!((AT_ONCE..TRIES).contains(&let_in), "{kind}: {let_in}");
         let mut closed = Vec::new();
@@ -81,7 +81,7 @@ async fn who_waits_gets_in_again() {
         before += 1;
         assert!(before < 100, "nobody is refused");
     }
-    // Tries that are refused do not count, so it is let in while it goes on trying.
+    // Rejected attempts do not count, so a client that keeps retrying is eventually accepted.
     let start = Instant::now();
     let stream = loop {
         match secure(bench.tls, &config).await {

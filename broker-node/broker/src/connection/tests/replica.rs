@@ -1,5 +1,5 @@
-//! The replicated log of messages as one replica in memory. Its rows, what leads it and what is read from it are the product's; only
-//! the group behind it is not there.
+//! The message log as a single in-memory replica. The storage rows, leader logic and queries are the
+//! production code. Only the consensus group is missing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -42,10 +42,10 @@ const PLENTY: Limits = Limits {
     sessions: 10_000,
 };
 const LEASE: Duration = Duration::from_secs(1);
-/// How often time is looked at.
+/// The interval between timer checks.
 const TICK: Duration = Duration::from_millis(20);
 
-/// See the module.
+/// An in-memory replica of the message log.
 #[derive(Clone)]
 pub(super) struct Replica {
     state: Arc<Mutex<State>>,
@@ -58,12 +58,12 @@ struct State {
     rows: MemoryStore,
     applied: u64,
     limits: Limits,
-    /// Absent while nobody leads.
+    /// `None` while there is no leader.
     desk: Option<Desk>,
-    /// Nothing is committed.
+    /// Whether commits are blocked.
     is_stuck: bool,
     streams: BTreeMap<u64, mpsc::UnboundedSender<Result<MessagesFrame, Status>>>,
-    /// Numbers of nodes, by their processes: no certificate says them.
+    /// Node IDs by process incarnation, since there are no certificates to supply them.
     nodes: HashMap<Bytes, u64>,
 }
 
@@ -99,13 +99,13 @@ impl Replica {
         replica
     }
 
-    /// For a node.
+    /// Returns a channel for a node to reach this replica.
     pub(super) fn channel(&self) -> ControlChannel {
         let tls = Tls::anonymous(&self.authority);
         ControlChannel::new(&[self.address.to_string()], &tls, Options::default()).expect("an address")
     }
 
-    /// Wins an election, unless it leads already.
+    /// Becomes the leader, unless it already is.
     pub(super) fn lead(&self) {
         let mut state = self.state.lock();
         if state.desk.is_none() {
@@ -114,14 +114,14 @@ impl Replica {
         }
     }
 
-    /// Does not lead any more: every stream ends.
+    /// Steps down, which closes every stream.
     pub(super) fn resign(&self) {
         let mut state = self.state.lock();
         state.desk = None;
         state.streams.clear();
     }
 
-    /// While it is stuck, nothing is committed.
+    /// Blocks or unblocks commits.
     pub(super) fn stick(&self, is_stuck: bool) {
         let mut state = self.state.lock();
         state.is_stuck = is_stuck;
@@ -132,12 +132,12 @@ impl Replica {
         limits(&mut self.state.lock().limits);
     }
 
-    /// What the tenant `default` has.
+    /// Returns the totals for the tenant `default`.
     pub(super) fn sums(&self) -> query::Sums {
         query::sums(&self.state.lock().rows, "default").expect("rows in memory are read")
     }
 
-    /// Ends a credential.
+    /// Purges a credential.
     pub(super) fn purge(&self, purge: Purge) {
         let mut state = self.state.lock();
         if let Some(desk) = &mut state.desk {
@@ -172,7 +172,7 @@ impl Replica {
 }
 
 impl State {
-    /// Does what the desk says, until it says nothing more.
+    /// Processes the leader's output until there is none left.
     fn drain(&mut self) {
         loop {
             let before = self.applied;
@@ -194,7 +194,7 @@ impl State {
             for node in ready {
                 while let Some(items) = desk.take_frame(node) {
                     let frame = MessagesFrame { incarnation: Bytes::new(), items: items.into() };
-                    // A node that is gone is closed by whoever reads its stream.
+                    // If a node has gone, the reader of its stream closes it.
                     self.streams.get(&node).into_iter().for_each(|stream| _ = stream.send(Ok(frame.clone())));
                 }
             }
@@ -239,7 +239,7 @@ impl State {
 
 type Frames = mpsc::UnboundedReceiver<Result<MessagesFrame, Status>>;
 
-/// Tenants, and what their kept sessions want.
+/// Returns the tenant and filter of each persistent session's subscriptions.
 fn filters(rows: &MemoryStore) -> Vec<(String, String)> {
     let mut filters = Vec::new();
     for tenant in query::tenants(rows).expect("rows in memory are read") {

@@ -1,4 +1,4 @@
-//! Sessions that outlive their connections.
+//! Persistent sessions.
 
 use revoq_credentials::{Change, Fingerprint, State};
 
@@ -17,14 +17,14 @@ fn bench() -> Bench {
     bench_with(Limits::default())
 }
 
-/// The client's connection ends without a word, and its session is kept.
+/// Drops the connection without a DISCONNECT, and waits until its session is stored.
 async fn goes_away<S>(bench: &Bench, client: Client<S>) {
     let before = bench.node.sessions.len().1;
     drop(client);
     bench.until("a kept session", |node| node.sessions.len().1 > before).await;
 }
 
-/// The payload of the next PUBLISH, its first byte, and its packet identifier.
+/// Returns the first byte, packet identifier and payload of the next PUBLISH.
 async fn publish<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     client: &mut Client<S>,
 ) -> (u8, u16, Vec<u8>) {
@@ -159,7 +159,7 @@ async fn limits_of_sessions_that_wait() {
     goes_away(&bench, one).await;
     drop(bench.tcp_with("two", LASTING).await);
     bench.until("a session that is not kept", |node| node.metrics.limits.sessions.get() == 1).await;
-    // One that is taken over needs no place.
+    // A session that is taken over needs no offline slot.
     let (_two, _) = bench.tcp_with("two", LASTING).await;
     let (two, present) = bench.tcp_with("two", LASTING).await;
     assert!(present);
@@ -248,14 +248,14 @@ async fn what_a_member_of_a_group_did_not_acknowledge_goes_to_another_when_its_s
     assert_eq!(publish(&mut two).await.2, b"a", "b was acknowledged");
     two.ping().await;
     goes_away(&bench, two).await;
-    // Nobody else is there: it stays with the session, until that ends.
+    // With no other group member, the message stays with the session until that ends.
     let mut three = bench.tcp("three").await;
     three.subscribe("$share/g/+").await;
     bench.tcp("two").await;
     assert_eq!(publish(&mut three).await.2, b"a");
 }
 
-/// What comes between the last read or write and the end of the connection.
+/// Covers messages that arrive between the last read or write and the end of the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_lost_at_the_moment_at_which_a_connection_breaks() {
     const MESSAGES: u8 = 150;

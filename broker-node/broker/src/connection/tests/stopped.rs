@@ -1,4 +1,5 @@
-//! A process that is stopped in the middle of a round of a connection, and runs on after lease and grace.
+//! A process that is suspended in the middle of a connection's round, and resumes after the lease and grace
+//! period.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -17,12 +18,12 @@ use crate::connection::{Connection, Event, Saying};
 use crate::transport::tls::tests::certificates::setting;
 use crate::transport::{Arrival, Evidence, Stream};
 
-/// Milliseconds.
+/// The lease duration in milliseconds.
 const LEASE: u64 = 5_000;
-/// Longer than that, milliseconds.
+/// The length of the suspension in milliseconds, which exceeds the lease.
 const STOPPED_FOR: u64 = 700_000;
 
-/// A connection that was let in and moves only when the test moves it, and its client.
+/// Returns an accepted connection that only the test polls, and its client.
 async fn connection(bench: &Bench) -> (Connection, Client<TcpStream>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("it listens");
@@ -46,11 +47,11 @@ async fn connection(bench: &Bench) -> (Connection, Client<TcpStream>) {
     (connection, client)
 }
 
-/// The process is stopped now, for long. The moment at which its round began.
+/// Simulates a long suspension, and returns the time at which the round began.
 fn stop(bench: &Bench) -> Now {
     let now = clock::now();
     let began = Now { wall: now.wall - STOPPED_FOR, ..now };
-    // As if the last grant had come before: by the wall clock, that time has passed since.
+    // Backdate the last grant, so that the suspension has elapsed on the wall clock.
     bench.node.access.freshness.grant(began, LEASE);
     assert!(!bench.node.access.is_lapsed(began) && bench.node.access.is_lapsed(clock::now()));
     began

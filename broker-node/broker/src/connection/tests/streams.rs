@@ -1,4 +1,4 @@
-//! Data streams of MQTT over QUIC, through quinn's client.
+//! Data streams of MQTT over QUIC, using quinn's client.
 
 use std::future::{Future, poll_fn};
 use std::task::Poll;
@@ -23,14 +23,14 @@ fn bench() -> Bench {
     Bench::new(Limits::default(), [optional()])
 }
 
-/// A client that is let in, without a certificate.
+/// Returns an accepted client without a certificate.
 async fn connected(bench: &Bench, name: &str) -> (Connection, Quic) {
     let (connection, mut control) = open(bench.multi_stream, &client(None, &TLS13)).await;
     assert_eq!(control.connect(name).await, 0);
     (connection, control)
 }
 
-/// A further stream.
+/// Opens a data stream.
 async fn data(connection: &Connection) -> Quic {
     let (send, receive) = connection.open_bi().await.expect("a stream");
     Quic { stream: tokio::io::join(receive, send) }
@@ -41,7 +41,7 @@ impl Quic {
         self.stream.writer_mut().finish().expect("it is open");
     }
 
-    /// PUBLISH of QoS 1 with this payload; its packet identifier.
+    /// Expects a QoS 1 PUBLISH with this payload, and returns its packet identifier.
     async fn message(&mut self, payload: &[u8]) -> [u8; 2] {
         let (first, body) = self.receive().await.expect("a message");
         assert_eq!(first & 0xf6, 0x32, "PUBLISH of QoS 1, not {first:02x}");
@@ -72,7 +72,7 @@ async fn each_stream_has_its_answers_and_its_messages() {
     }
     assert_eq!(bench.node.metrics.data_streams.get(), 4);
     assert_eq!(control.subscribe("s/+").await, 1);
-    // The same packet identifier at once on all, and on the control stream.
+    // Use the same packet identifier concurrently on all data streams and the control stream.
     control.publish("x", b"").await;
     for stream in &mut streams {
         stream.publish("x", b"").await;
@@ -88,7 +88,7 @@ async fn each_stream_has_its_answers_and_its_messages() {
         let id = stream.message(&vec![number; 100_000]).await;
         stream.acknowledge(id).await;
     }
-    // Subscriptions of two streams are two messages, each in the order of its stream.
+    // Subscriptions on two streams yield two messages, each ordered within its stream.
     for number in (0..4).rev() {
         let id = control.message(&vec![number; 100_000]).await;
         control.acknowledge(id).await;
@@ -130,7 +130,7 @@ async fn what_comes_before_connack_waits_for_it() {
     assert_eq!(granted, 1);
     control.publish("t", b"m").await;
     early.message(b"m").await;
-    // Who is refused never had any.
+    // The data streams of a rejected client are never read.
     let (connection, mut refused) = open(bench.multi_stream, &client(None, &TLS13)).await;
     let mut stream = data(&connection).await;
     stream.publish("t", b"never").await;
@@ -150,7 +150,7 @@ async fn a_stream_that_is_not_read_holds_up_no_other_and_then_is_too_slow() {
     assert_eq!((deaf.subscribe("deaf").await, other.subscribe("other").await), (1, 1));
     let mut tcp = bench.tcp("tcp").await;
     let payload = vec![7; 500_000];
-    // More than the client's window and every buffer take.
+    // Send more than the client's window and all buffers hold.
     while bench.node.metrics.dropped.get() == 0 {
         tcp.publish_lossy("deaf", &payload).await;
         tcp.publish("other", b"on time").await;
@@ -170,13 +170,15 @@ async fn a_stream_that_is_not_read_holds_up_no_other_and_then_is_too_slow() {
     bench.until("the others alone", |node| node.access.registry.len() == 1).await;
 }
 
-/// The client writes on one stream and doesn't read the answers: it is not read there any more, and goes on elsewhere.
+/// If a client does not read the responses on one stream, the broker stops reading that stream but serves the
+/// others.
 #[tokio::test]
 async fn answers_that_are_not_read_hold_up_their_own_stream_alone() {
     let bench = bench();
     let (connection, mut control) = connected(&bench, "one").await;
     let mut deaf = data(&connection).await;
-    // A packet of 12 bytes is answered by one of 4 or 6, so the broker stops to read long before all is sent.
+    // Each 12-byte packet gets a response of 4 or 6 bytes, so the broker stops reading long before all are
+    // sent.
     let publishes = b"\x32\x0a\x00\x01x\x00\x09\x00four".repeat(10_000);
     let sends = tokio::spawn(async move {
         for _ in 0..100 {
@@ -208,13 +210,13 @@ async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
             stream.stream.writer_mut().reset(7_u8.into()).expect("it is open");
             stream.stream.reader_mut().stop(7_u8.into()).expect("it is open");
         } else {
-            // What came before the end is answered.
+            // Packets sent before the end of the stream are acknowledged.
             stream.publish("x", b"").await;
             stream.finish();
             stream.is_acknowledged().await;
             assert_eq!(stream.receive().await, None);
         }
-        // It was not acknowledged there, and comes again, by the same packet identifier.
+        // The unacknowledged message is redelivered with the same packet identifier.
         let (first, body) = control.receive().await.expect("a message");
         assert_eq!((first, &body[3..5]), (0x3a, &id[..]), "with DUP");
         control.acknowledge(id).await;
@@ -222,7 +224,7 @@ async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
         let id = control.message(b"second").await;
         control.acknowledge(id).await;
         bench.until("no data stream", |node| node.metrics.data_streams.get() == 0).await;
-        // There is room for another, which gets nothing of the one before.
+        // There is room for another stream, which inherits nothing from the previous one.
         let mut another = data(&connection).await;
         another.publish("t", b"third").await;
         another.is_acknowledged().await;
@@ -240,7 +242,7 @@ async fn all_that_came_before_the_end_of_a_stream_is_answered() {
     let bench = Bench::new(Limits { session, ..Limits::default() }, [optional()]);
     let (connection, mut control) = connected(&bench, "one").await;
     let mut stream = data(&connection).await;
-    // At once come 50; the others wait.
+    // The first 50 pass immediately, and the rest are delayed.
     for _ in 0..80 {
         stream.publish("x", b"").await;
     }
@@ -294,7 +296,7 @@ async fn what_belongs_on_the_control_stream_ends_the_connection_elsewhere() {
     let (connection, mut control) = connected(&bench, "one").await;
     data(&connection).await.send(&[0x30, 0xff, 0xff, 0xff, 0xff, 0xff]).await;
     control.is_cut(0x81).await;
-    // The end of the control stream is the end of all.
+    // Closing the control stream closes all streams.
     let (connection, mut control) = connected(&bench, "one").await;
     let mut stream = data(&connection).await;
     assert_eq!(stream.subscribe("t").await, 1);
@@ -357,7 +359,7 @@ async fn nothing_passes_a_shut_gate_on_any_stream() {
         for stream in &mut streams {
             assert_eq!(stream.subscribe("down").await, 1);
         }
-        // The task sleeps on: it is not woken before a packet comes.
+        // Shut the gate without waking the task, which sleeps until a packet arrives.
         bench.node.access.registry.each(|entry| {
             if entry.client_id.as_bytes() == b"one" {
                 assert!(entry.gate.shut(Shut::Denied));

@@ -1,4 +1,5 @@
-//! The same over WebSocket: whole connections through tungstenite's client, and bytes by hand where that is too polite.
+//! Connection tests over WebSocket, using tungstenite's client, and raw bytes for input that it will not
+//! send.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -49,7 +50,7 @@ async fn wss(
     upgrade(secure(bench.wss, config).await?).await
 }
 
-/// A client of bytes: each that is written is a frame, at most that many bytes long.
+/// Returns a byte-level client that sends each write in frames of at most `size` bytes.
 fn framed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     mut socket: WebSocketStream<S>,
     size: usize,
@@ -79,13 +80,13 @@ fn framed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     Client { stream }
 }
 
-/// The next message, which must come.
+/// Expects another message, and returns it.
 async fn next<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut WebSocketStream<S>) -> Message {
     let next = tokio::time::timeout(PATIENCE, socket.next()).await.expect("something comes");
     next.expect("it is not the end").expect("a frame")
 }
 
-/// A socket that was let in, for what comes after.
+/// Returns the WebSocket of an accepted client.
 async fn connected(bench: &Bench, client_id: &str) -> WebSocketStream<TcpStream> {
     let mut socket = ws(bench).await;
     socket.send(Message::binary(connect(client_id))).await.expect("it is sent");
@@ -94,7 +95,7 @@ async fn connected(bench: &Bench, client_id: &str) -> WebSocketStream<TcpStream>
     socket
 }
 
-/// The code of the close frame that comes next, and then the end.
+/// Returns the code of the next close frame, and expects the stream to end.
 async fn close_code<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut WebSocketStream<S>) -> u16 {
     let listen = async {
         loop {
@@ -128,7 +129,7 @@ async fn messages_pass_between_all_transports() {
     transports.sort_unstable();
     assert_eq!(transports, ["WebSocket", "WebSocket", "WebSocket TLS 1.3"]);
     let mut tcp = bench.tcp("tcp").await;
-    // Frames with a length of 7, 16 and 64 bits.
+    // Frames with 7-, 16- and 64-bit lengths.
     for size in [10, 1000, 70_000] {
         let payload = vec![7; size];
         tcp.publish("t", &payload).await;
@@ -150,7 +151,7 @@ async fn packets_and_frames_have_nothing_to_do_with_each_other() {
     let mut socket = ws(&bench).await;
     let mut packets = connect("one");
     packets.extend([0xc0, 0, 0xc0, 0, 0xc0, 0]);
-    // Three packets and a half in a message of three frames, a ping within it.
+    // Three and a half packets in a message of three frames, with a ping in between.
     let (first, rest) = packets.split_at(5);
     let (second, third) = rest.split_at(rest.len() - 3);
     let frame = |payload: &[u8], data, is_final| {
@@ -188,7 +189,7 @@ async fn what_breaks_the_rules_is_closed_with_its_code() {
     assert_eq!(close_code(&mut text).await, 1003);
     drop(text);
     let mut large = connected(&bench, "large").await;
-    // The head alone: nothing is waited for.
+    // The header alone causes the rejection, without waiting for the payload.
     large.get_mut().write_all(&[0x82, 0xff, 0, 0, 0, 1, 0, 0, 0, 0, 1, 2, 3, 4]).await.expect("it is sent");
     assert_eq!(close_code(&mut large).await, 1009);
     drop(large);
@@ -196,7 +197,7 @@ async fn what_breaks_the_rules_is_closed_with_its_code() {
     unmasked.get_mut().write_all(&[0x82, 2, 0xc0, 0]).await.expect("it is sent");
     assert_eq!(close_code(&mut unmasked).await, 1002);
     drop(unmasked);
-    // What follows a fault is not looked at, and does not turn the close into a reset.
+    // Input after a violation is ignored, and does not turn the close into a reset.
     let mut flood = connected(&bench, "flood").await;
     let bytes = [&[0x81, 0x80, 1, 2, 3, 4][..], &[0xff; 100_000]].concat();
     flood.get_mut().write_all(&bytes).await.expect("it is sent");
@@ -331,7 +332,7 @@ async fn slow_clients_are_closed_at_each_stage() {
     };
     let bench = Bench::new(limits, [optional()]);
     let request = b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\n";
-    // Byte by byte, for ever.
+    // Send one byte at a time, indefinitely.
     let mut slow = TcpStream::connect(bench.ws).await.expect("it listens");
     let start = Instant::now();
     while slow.write_all(&request[..1]).await.is_ok() {
@@ -342,7 +343,7 @@ async fn slow_clients_are_closed_at_each_stage() {
     let mut secure = secure(bench.wss, &client(None, &TLS13)).await.expect("it is accepted");
     secure.write_all(request).await.expect("it is sent");
     bench.until("another", |node| node.metrics.handshakes.timed_out.get() == 2).await;
-    // A frame of which every byte but the last comes.
+    // Send all but the last byte of a frame.
     let mut stalled = ws(&bench).await;
     let mut frame = Vec::new();
     let mut whole = Frame::message(connect("stalled"), OpCode::Data(Data::Binary), true);

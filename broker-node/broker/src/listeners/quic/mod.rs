@@ -1,8 +1,10 @@
-//! MQTT over QUIC: one bidirectional stream of a connection, which the client opens, carries the bytes that TCP would. In the
-//! multi-stream form, which a listener may permit, that is the control stream, and data streams may follow it.
+//! MQTT over QUIC. The client opens one bidirectional stream, which carries the same bytes as a TCP
+//! connection. If the listener allows multi-stream mode, this is the control stream, and data streams may
+//! follow.
 //!
-//! ALPN is `mqtt`. There are no early data (they could be replayed), no datagrams and no unidirectional streams. TLS asks the
-//! same verifier, and tickets are the same, so the same verdict follows the handshake.
+//! The ALPN protocol is `mqtt`. Early data (which could be replayed), datagrams and unidirectional streams
+//! are disabled. The verifier and session tickets are shared with TLS over TCP, so the same verdict follows
+//! the handshake.
 
 mod restart;
 mod runtime;
@@ -21,19 +23,19 @@ use crate::transport::{Entrance, canonical};
 pub(crate) use restart::Secret;
 use runtime::Runtime;
 
-/// After this long without a packet a peer is gone, whatever the keep alive of MQTT says.
+/// The QUIC idle timeout, which applies regardless of the MQTT keep-alive.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Well below that, and below the 30 s after which many NATs forget.
+/// Well below the idle timeout, and below the 30 s after which many NATs drop a mapping.
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
-/// Bytes on their way to us that a stream may hold, and on their way from us that a connection may.
+/// The receive window per stream and the send window per connection, in bytes.
 const WINDOW: u32 = 256 * 1024;
-/// Of a connection that is not accepted yet, bytes that are kept; ...
+/// The maximum bytes buffered for one connection that has not been accepted yet.
 const INCOMING_BUFFER: u64 = 16 * 1024;
-/// ... of all of them.
+/// The maximum bytes buffered for all such connections.
 const INCOMING_BUFFERS: u64 = 16 * 1024 * 1024;
 
-/// Starts to speak QUIC at a bound socket, with so many data streams for each connection. Must be called within a
-/// tokio runtime.
+/// Creates a QUIC endpoint on a bound socket, allowing `data_streams_max` data streams per connection. Must
+/// be called within a tokio runtime.
 pub(crate) fn endpoint(
     socket: UdpSocket,
     tls: Arc<rustls::ServerConfig>,
@@ -59,7 +61,7 @@ fn transport(data_streams_max: u32) -> TransportConfig {
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(WINDOW))
-        // One that is not read takes none of the others' room.
+        // A stalled stream cannot exhaust the connection window.
         .receive_window(VarInt::from_u32(WINDOW.saturating_mul(streams_max)))
         .send_window(u64::from(WINDOW))
         .max_idle_timeout(Some(IDLE_MAX.try_into().expect("a minute is far below 2^62 ms")))
@@ -67,8 +69,8 @@ fn transport(data_streams_max: u32) -> TransportConfig {
     transport
 }
 
-/// Serves an endpoint until the node stops, then refuses until the last connection is closed. `multi_stream`: connections may
-/// have data streams.
+/// Serves an endpoint until the node stops, then refuses new connections until the last one has closed.
+/// `multi_stream` allows data streams.
 pub(crate) async fn serve(server: &Arc<Server>, endpoint: &Endpoint, multi_stream: bool) {
     let stop = &server.access.stopping;
     while let Some(Some(incoming)) = stop.run_until_cancelled(endpoint.accept()).await {
@@ -77,7 +79,7 @@ pub(crate) async fn serve(server: &Arc<Server>, endpoint: &Endpoint, multi_strea
     refuse_until(endpoint, endpoint.wait_idle()).await;
 }
 
-/// Tells whoever comes to try another node.
+/// Refuses connections until `end` completes, so that clients try another node.
 pub(super) async fn refuse_until(endpoint: &Endpoint, end: impl Future<Output = ()>) {
     let refuse = async {
         while let Some(incoming) = endpoint.accept().await {
@@ -91,7 +93,7 @@ pub(super) async fn refuse_until(endpoint: &Endpoint, end: impl Future<Output = 
 }
 
 fn take_in(server: &Arc<Server>, incoming: Incoming, multi_stream: bool) {
-    // An address that is not proved may be anybody's: it takes no place that others need.
+    // An unvalidated address may be spoofed, so it must not take a slot that others need.
     if !incoming.remote_address_validated() && incoming.may_retry() && server.slots.are_precious() {
         if let Err(error) = incoming.retry() {
             tracing::debug!(%error, "no retry");

@@ -1,10 +1,13 @@
-//! How clients learn at once that the node was restarted: by a stateless reset, RFC 9000 section 10.3.
+//! Stateless resets (RFC 9000 section 10.3), which tell clients immediately that the node has restarted.
 //!
-//! Whoever does not know a connection answers its packets with a token that only this node could tell the client when they
-//! connected. So after a crash the node must come to the same tokens, and nobody else may: they end connections. It writes no
-//! disk, and what the cluster gives it anew at each start is not the same. What stays is the secret in its configuration: the
-//! join token, or the key of the node certificate. The tokens follow from that, from the node's name and from the address. A
-//! node that is restarted with another join token is as slow to be missed as one that does not come back.
+//! An endpoint responds to packets for an unknown connection with a token that only this node could have
+//! given the client when it connected. The node must therefore derive the same tokens after a crash, and
+//! nobody else may be able to, because the tokens close connections.
+//!
+//! The node writes nothing to disk, and what the cluster issues to it differs at each start. Only the secret
+//! in its configuration is stable: the join token, or the key of the node certificate. Tokens are derived
+//! from that secret, the node name and the address. If a node restarts with a different join token, clients
+//! take as long to notice as if it had not come back.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,36 +16,37 @@ use std::time::Duration;
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
 
-/// Between two resets. quinn's own 20 ms would leave most of ten thousand clients to their idle timeout.
+/// The minimum interval between resets. With quinn's default of 20 ms, most of ten thousand clients would
+/// wait for their idle timeout.
 const RESET_INTERVAL: Duration = Duration::from_micros(100);
 
-/// What outlives a crash of this node and nobody outside of the cluster knows.
+/// A secret that survives a crash of this node and is unknown outside the cluster.
 pub(crate) struct Secret {
     node: String,
     key: hmac::Key,
 }
 
 impl Secret {
-    /// By the name of the node, and a secret of its configuration.
+    /// Creates the secret from the node name and a secret in the node's configuration.
     pub(crate) fn new(node: &str, secret: &[u8]) -> Secret {
         Secret { node: node.to_owned(), key: hmac::Key::new(HMAC_SHA256, secret) }
     }
 
-    /// For the endpoint at an address. Another one there, or one beside it, must not reset its connections
-    /// (RFC 9000 section 21.11).
+    /// Returns the configuration for the endpoint at `address`. Neither another node at that address nor
+    /// another endpoint of this node may be able to reset its connections (RFC 9000 section 21.11).
     pub(super) fn endpoint_config(&self, address: SocketAddr) -> EndpointConfig {
         let Secret { node, key } = self;
         let purpose = format!("stateless resets of MQTT over QUIC, node {node}, address {address}");
         let key = hmac::sign(key, purpose.as_bytes());
         let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(HMAC_SHA256, key.as_ref())));
-        // Those that quinn makes by default are known to the process that made them alone.
+        // quinn's default connection IDs are only recognized by the process that generated them.
         config.cid_generator(|| Box::new(ConnectionIds));
         config.min_reset_interval(RESET_INTERVAL);
         config
     }
 }
 
-/// Random connection ids, each as good as any other.
+/// Generates random connection IDs, and treats any ID as valid.
 struct ConnectionIds;
 
 impl ConnectionIdGenerator for ConnectionIds {
@@ -75,7 +79,7 @@ mod tests {
     use crate::transport::tls::tests::certificates::{setting, view};
     use crate::transport::tls::tests::{Side, client};
 
-    /// A node that knows one connection.
+    /// A node that accepts one connection.
     struct Server {
         life: oneshot::Sender<()>,
         thread: JoinHandle<()>,
@@ -94,7 +98,7 @@ mod tests {
                     std::future::pending::<()>().await;
                     drop(connection);
                 });
-                // It ends by an error, and nothing is sent after it.
+                // This ends with an error when the sender is dropped. Nothing is sent afterwards.
                 let _ = runtime.block_on(end);
             });
             Server { life, thread }
@@ -116,7 +120,8 @@ mod tests {
         (endpoint, connection.expect("it is accepted"))
     }
 
-    /// What a client learns in this time when it sends something to a node that was killed and started again.
+    /// Sends data to a node that was killed and restarted, and returns the error that the client sees within
+    /// `patience`.
     fn after_a_crash(secrets: [&str; 2], patience: Duration) -> Option<ConnectionError> {
         let clients = Runtime::new().expect("a runtime");
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");

@@ -1,4 +1,4 @@
-//! Where QUIC runs.
+//! The async runtime for QUIC.
 
 use std::future::Future;
 use std::io;
@@ -11,7 +11,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 
 use crate::transport::tls::objection;
 
-/// That of tokio. The task that quinn starts for each connection is known to belong to its handshake.
+/// The tokio runtime, except that quinn's per-connection task inherits the context of its handshake.
 #[derive(Debug)]
 pub(super) struct Runtime;
 

@@ -1,5 +1,6 @@
-//! The PROXY protocol, versions 1 and 2 (haproxy.org, `doc/proxy-protocol.txt`): which client stands behind a load
-//! balancer. A listener that expects it takes nobody without it, and reads no byte beyond it.
+//! The PROXY protocol, versions 1 and 2 (haproxy.org, `doc/proxy-protocol.txt`), which identifies the client
+//! behind a load balancer. A listener that expects the header rejects connections without it. Nothing beyond
+//! the header is consumed.
 
 #[cfg(test)]
 mod tests;
@@ -9,18 +10,19 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-/// How a header of version 2 begins.
+/// The start of a version 2 header.
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
-/// Signature, version and command, family, length.
+/// The size of the fixed part of a version 2 header: signature, version and command, family, and length.
 const HEAD_SIZE: usize = 16;
-/// How a header of version 1 begins. Its shortest form is longer than the signature of version 2.
+/// The start of a version 1 header. The shortest such header is longer than the version 2 signature.
 const PREFIX: &[u8] = b"PROXY ";
-/// Bytes of a header of version 1, section 2.1.
+/// The maximum size of a version 1 header in bytes (section 2.1).
 const LINE_MAX: usize = 107;
-/// Bytes of addresses and extensions in a header of version 2; certificates of clients may be among the latter.
+/// The maximum size of the addresses and extensions in a version 2 header. Extensions may include client
+/// certificates.
 const BODY_MAX: usize = 4096;
 
-/// Why a connection is closed.
+/// An error reading the header, which closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Fault {
     #[error("the peer went away within the PROXY header")]
@@ -37,11 +39,12 @@ impl From<std::io::Error> for Fault {
     }
 }
 
-/// Reads a header: the client's address. `None` where the balancer speaks for itself, as its health checks do, or does
-/// not know. The caller sets the time limit.
+/// Reads a header and returns the client's address. Returns `None` if the load balancer does not know it, or
+/// connects on its own behalf, as for a health check. The caller sets the timeout.
 pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, Fault> {
     let mut head = [0; HEAD_SIZE];
-    // One that waits for us to speak first, or speaks something else, need not wait for the time limit.
+    // Check the first byte, so that a peer that waits for our response or uses another protocol fails before
+    // the timeout.
     if socket.peek(&mut head[..1]).await? == 0 {
         return Err(Fault::Gone);
     }
@@ -77,14 +80,14 @@ pub(crate) async fn read(socket: &mut TcpStream) -> Result<Option<SocketAddr>, F
     parse_text(&line)
 }
 
-/// Section 2.1: one line, its parts separated by single spaces.
+/// Parses a version 1 header: one line of fields separated by single spaces (section 2.1).
 fn parse_text(line: &[u8]) -> Result<Option<SocketAddr>, Fault> {
     let line =
         line.strip_prefix(PREFIX).and_then(|line| line.strip_suffix(b"\r\n")).ok_or(Fault::Malformed)?;
     let line = std::str::from_utf8(line).map_err(|_| Fault::Malformed)?;
     let parts: Vec<&str> = line.split(' ').collect();
     match parts[..] {
-        // What else is in the line is to be ignored.
+        // The rest of the line must be ignored.
         ["UNKNOWN", ..] => Ok(None),
         ["TCP4", from, to, from_port, to_port] => text_address::<Ipv4Addr>(from, to, from_port, to_port),
         ["TCP6", from, to, from_port, to_port] => text_address::<Ipv6Addr>(from, to, from_port, to_port),
@@ -108,10 +111,10 @@ fn text_address<A: std::str::FromStr + Into<IpAddr>>(
     Ok(Some(SocketAddr::new(from.into(), from_port)))
 }
 
-/// What follows the head of a header of version 2, section 2.2.
+/// Returns the size of the variable part of a version 2 header (section 2.2).
 fn body_size(head: &[u8; HEAD_SIZE]) -> Result<usize, Fault> {
     let size = usize::from(u16::from_be_bytes([head[14], head[15]]));
-    // Version 2, and a command that is known.
+    // Require version 2 and a known command.
     if head[12] & 0xfe != 0x20 || size > BODY_MAX { Err(Fault::Malformed) } else { Ok(size) }
 }
 
@@ -123,7 +126,7 @@ fn parse_binary(head: &[u8; HEAD_SIZE], body: &[u8]) -> Result<Option<SocketAddr
     match head[13] {
         // AF_UNSPEC, AF_UNIX.
         0x00 | 0x31 | 0x32 => Ok(None),
-        // Addresses, then ports: the client's first.
+        // Addresses, then ports, each with the client's first.
         0x11 => {
             let Some(([a, b, c, d, _, _, _, _, high, low, _, _], _)) = body.split_first_chunk::<12>() else {
                 return Err(Fault::Malformed);
@@ -137,7 +140,7 @@ fn parse_binary(head: &[u8; HEAD_SIZE], body: &[u8]) -> Result<Option<SocketAddr
             let port = u16::from_be_bytes([rest[16], rest[17]]);
             Ok(Some(SocketAddr::from((*client, port))))
         }
-        // MQTT comes over streams only.
+        // MQTT only runs over stream sockets.
         _ => Err(Fault::Malformed),
     }
 }

@@ -4,7 +4,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-/// Version 2 with this command, family and body.
+/// Builds a version 2 header with this command, family and body.
 fn binary(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
     let length = u16::try_from(body.len()).expect("short").to_be_bytes();
     [&SIGNATURE[..], &[command, family], &length, body].concat()
@@ -17,7 +17,7 @@ fn v6() -> Vec<u8> {
     [&client[..], &[0xff; 16], &[0xd4, 0x31, 0x22, 0xb3]].concat()
 }
 
-/// What is read of these bytes, which come in pieces of that size, and what is left of them.
+/// Sends `bytes` in chunks of `size`, and returns the parse result and the unread remainder.
 async fn read_from(bytes: &[u8], size: usize) -> (Result<Option<SocketAddr>, Fault>, Vec<u8>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("it listens");

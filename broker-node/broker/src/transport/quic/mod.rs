@@ -1,4 +1,4 @@
-//! A connection over QUIC: the control stream, and its data streams.
+//! A QUIC connection, with its control stream and data streams.
 
 mod streams;
 
@@ -11,17 +11,17 @@ use quinn::{ConnectionError, ReadError, RecvStream, SendStream, StoppedError, Va
 
 pub(crate) use streams::{DataStream, DataStreams};
 
-/// What the application closes with: MQTT over QUIC defines no codes.
+/// The application error code for closing. MQTT over QUIC defines none.
 const CLOSED: VarInt = VarInt::from_u32(0);
 
-/// The server's end of the stream on which CONNECT comes, with its connection.
+/// The server side of a QUIC connection and its control stream, which carries CONNECT.
 pub(crate) struct Quic {
     connection: quinn::Connection,
     send: SendStream,
     receive: RecvStream,
-    /// Ready when the client has everything.
+    /// Resolves when the client has received all data.
     delivered: Option<Delivered>,
-    /// Where the connection may have any.
+    /// Present if the connection may have data streams.
     pub(crate) data: Option<Box<DataStreams>>,
 }
 
@@ -37,10 +37,10 @@ impl Quic {
         Quic { connection, send, receive, delivered: None, data }
     }
 
-    /// Reads into `buffer`; zero is the end.
+    /// Reads into `buffer`. Returns zero at the end of the stream.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         match ready!(self.receive.poll_read(cx, buffer)) {
-            // Closed by one of the two in order.
+            // One side closed the connection cleanly.
             Err(ReadError::ConnectionLost(
                 ConnectionError::ApplicationClosed(_) | ConnectionError::LocallyClosed,
             )) => Poll::Ready(Ok(0)),
@@ -52,7 +52,8 @@ impl Quic {
         Pin::new(&mut self.send).poll_write(cx, bytes).map_err(Into::into)
     }
 
-    /// The end of the stream, and when the client has that, of the connection: what is closed earlier loses it.
+    /// Finishes the stream, then closes the connection once the client has received everything. Closing
+    /// earlier would lose data.
     pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.connection.close_reason().is_some() {
             return Poll::Ready(Ok(()));
@@ -62,13 +63,13 @@ impl Quic {
             let _ = self.send.finish();
             Box::pin(self.send.stopped())
         });
-        // If it was stopped or lost, there is nothing to wait for either.
+        // If the stream was stopped or the connection lost, there is nothing to wait for either.
         let _ = ready!(delivered.as_mut().poll(cx));
         self.close();
         Poll::Ready(Ok(()))
     }
 
-    /// Closes the connection at once, and throws away what has not left.
+    /// Closes the connection immediately, discarding unsent data.
     pub(crate) fn close(&self) {
         self.connection.close(CLOSED, b"");
     }

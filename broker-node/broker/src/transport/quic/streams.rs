@@ -1,4 +1,4 @@
-//! Data streams of the multi-stream form: a client opens as many as it may, beside the control stream.
+//! Data streams in multi-stream mode, which a client opens in addition to the control stream, up to a limit.
 
 use std::future::{Future, pending};
 use std::io;
@@ -14,21 +14,21 @@ use crate::metrics::{Counted, Level};
 
 type Accepting = Pin<Box<dyn Future<Output = Result<(SendStream, RecvStream), ConnectionError>> + Send>>;
 
-/// Those of one connection; the transport's limit bounds their number.
+/// The data streams of one connection. The transport limits their number.
 pub(crate) struct DataStreams {
     connection: quinn::Connection,
     accepting: Option<Accepting>,
     pub(crate) open: Vec<DataStream>,
 }
 
-/// The server's end of one.
+/// The server side of a data stream.
 pub(crate) struct DataStream {
     pub(crate) id: StreamId,
     send: SendStream,
     pub(crate) receive: RecvStream,
-    /// The start of a packet that is not whole yet.
+    /// The start of an incomplete packet.
     pub(crate) unread: BytesMut,
-    /// Bytes on their way to the client.
+    /// Bytes waiting to be written to the client.
     pub(crate) unwritten: BytesMut,
     state: State,
     _counted: Counted,
@@ -37,7 +37,7 @@ pub(crate) struct DataStream {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Open,
-    /// The client has closed its direction; what is unwritten is the last.
+    /// The client has closed its side, and `unwritten` holds the final bytes.
     Ending,
     Over,
 }
@@ -47,8 +47,8 @@ impl DataStreams {
         DataStreams { connection, accepting: None, open: Vec::new() }
     }
 
-    /// The next that the client opened: it is there when its first byte is. Never ready again once the connection is lost,
-    /// which the control stream tells.
+    /// Accepts the next stream, which appears with its first byte. Stays pending forever once the connection
+    /// is lost, which the control stream reports.
     pub(crate) fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<(SendStream, RecvStream)> {
         let connection = &self.connection;
         let accepting = self.accepting.get_or_insert_with(|| {
@@ -60,7 +60,7 @@ impl DataStreams {
         accepted.map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Throws away what has not left.
+    /// Resets all streams, discarding unsent data.
     pub(crate) fn reset(self) {
         for mut stream in self.open {
             stream.reset();
@@ -81,14 +81,14 @@ impl DataStream {
         }
     }
 
-    /// Writes a part of what is unwritten.
+    /// Writes part of `unwritten`.
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let count = ready!(Pin::new(&mut self.send).poll_write(cx, &self.unwritten))?;
         self.unwritten.advance(count);
         Poll::Ready(Ok(()))
     }
 
-    /// The client has closed its direction; these are the last bytes of ours.
+    /// Queues the final bytes after the client has closed its side.
     pub(crate) fn end(&mut self, last: BytesMut) {
         self.unwritten.unsplit(last);
         self.state = State::Ending;
@@ -98,7 +98,7 @@ impl DataStream {
         self.state != State::Open
     }
 
-    /// The last byte is written.
+    /// Finishes an ending stream. Call this after the last byte is written.
     pub(crate) fn finish_if_ending(&mut self) {
         if self.state == State::Ending {
             // It may be closed already.
@@ -107,7 +107,7 @@ impl DataStream {
         }
     }
 
-    /// Ends both directions at once, and throws away what has not left.
+    /// Closes both directions immediately, discarding unsent data.
     pub(crate) fn reset(&mut self) {
         // They may be closed already.
         let _ = (self.send.reset(CLOSED), self.receive.stop(CLOSED));

@@ -1,4 +1,4 @@
-//! Why TLS handshakes fail, for people: counted by cause, and told in the log with what can be done about it.
+//! Human-readable causes of TLS handshake failures. Each is counted, and logged with a remedy.
 
 use std::io;
 
@@ -10,9 +10,9 @@ use super::Objection;
 /// Why a handshake failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Cause {
-    /// As metrics and the log name it.
+    /// The name used in metrics and logs.
     pub(crate) name: &'static str,
-    /// What can be done; empty where that is not known.
+    /// Advice for the operator, or empty if there is none.
     pub(crate) remedy: &'static str,
 }
 
@@ -26,14 +26,14 @@ impl Cause {
     pub(crate) const TOO_SLOW: Cause =
         cause("too slow", "it stopped within the handshake; see handshake_timeout, or look for lost packets");
 
-    /// Of what a handshake over TCP ended with.
+    /// Classifies the error from a handshake over TCP.
     pub(crate) fn of(error: &io::Error) -> Cause {
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
         let closed = cause("connection closed", "the client may not trust the server certificate");
         inner.map_or(closed, Cause::of_tls)
     }
 
-    /// Of what a handshake over QUIC ended with, and what the verifier noted in it.
+    /// Classifies the error from a QUIC handshake, using any error that the verifier recorded.
     pub(crate) fn of_quic(error: &ConnectionError, objection: &Objection) -> Cause {
         if let Some(objection) = objection.error() {
             return Cause::of_tls(objection);
@@ -67,7 +67,7 @@ impl Cause {
     }
 }
 
-/// That QUIC closes a connection with, RFC 9001 section 4.8.
+/// Extracts the TLS alert from a QUIC error code (RFC 9001 section 4.8).
 fn alert(code: TransportErrorCode) -> Option<AlertDescription> {
     let alert = u64::from(code).checked_sub(0x100)?;
     u8::try_from(alert).ok().map(AlertDescription::from)
@@ -75,7 +75,7 @@ fn alert(code: TransportErrorCode) -> Option<AlertDescription> {
 
 fn incompatible(reason: &PeerIncompatible) -> Cause {
     match reason {
-        // Before TLS 1.2 there was no extension for signature algorithms, and that is what rustls misses first.
+        // Versions before TLS 1.2 have no signature algorithms extension, which rustls checks for first.
         PeerIncompatible::Tls12NotOffered
         | PeerIncompatible::Tls12NotOfferedOrEnabled
         | PeerIncompatible::SignatureAlgorithmsExtensionRequired => {

@@ -1,40 +1,43 @@
-//! Server names that cannot be used, such as `[broker.local]`, `broker.local:8883` or `büro-pc`.
+//! Tolerates invalid server names, such as `[broker.local]`, `broker.local:8883` or `büro-pc`.
 //!
-//! Devices send them, and a server may ignore them (RFC 6066 section 3). rustls ends the handshake; a setting for that
-//! (`InvalidSniPolicy`) comes with 0.24, and then this module can go. But rustls passes over extensions that it does not
-//! know. So an extension with such a name is given another type before rustls sees it, and its own again where the
-//! handshake is hashed or signed, because both ends must do that over the same bytes (RFC 8446 section 4.4.1). The
-//! handshakes of all other clients are left alone.
+//! Devices send such names, and a server may ignore them (RFC 6066 section 3), but rustls aborts the
+//! handshake. rustls 0.24 adds a setting for this (`InvalidSniPolicy`), which will make this module
+//! unnecessary.
+//!
+//! rustls ignores unknown extensions, so an extension with an invalid name is given a different type before
+//! rustls sees it. The original type is restored wherever the handshake is hashed or signed, because both
+//! sides must use the same bytes (RFC 8446 section 4.4.1). The handshakes of all other clients are unchanged.
 
 use std::borrow::Cow;
 use std::ops::Range;
 
 use rustls::pki_types::ServerName;
 
-/// The type of the extension, RFC 6066 section 1.1.
+/// The type of the server name extension (RFC 6066 section 1.1).
 const SERVER_NAME: [u8; 2] = [0, 0];
-/// What it is hidden as: one of the types for private use, RFC 8446 section 11.
+/// The private-use extension type that hides it (RFC 8446 section 11).
 const HIDDEN: [u8; 2] = [0xff, 0xe6];
 const HOST_NAME: u8 = 0;
 const CLIENT_HELLO: u8 = 1;
 
-/// Of a record of TLS: its type, a version, the length of its content.
+/// The size of a TLS record header: type, version and content length.
 const HEAD_SIZE: usize = 5;
 const CHANGE_CIPHER_SPEC: u8 = 0x14;
-/// Bytes in which `ClientHello` is looked for. A client that sends more before it is whole is left to rustls.
+/// The maximum number of bytes to search for the `ClientHello`. If it is still incomplete, it is left to
+/// rustls.
 const SIZE_MAX: usize = 18 * 1024;
 
-/// Has a client sent its `ClientHello`, or something that will never be one?
+/// Returns whether `bytes` holds a complete `ClientHello`, or something that will never become one.
 pub(super) fn is_whole(bytes: &[u8]) -> bool {
     bytes.len() >= SIZE_MAX || message(bytes).is_some()
 }
 
-/// Hides the server name in a client's first bytes if it cannot be used. True: it did.
+/// Hides an invalid server name in a client's first bytes. Returns whether it did.
 pub(super) fn hide_name(bytes: &mut [u8]) -> bool {
     let Some(hello) = message(bytes).map(|message| &mut bytes[message]) else { return false };
     let Some(at) = extension(hello, SERVER_NAME) else { return false };
     let name = length(hello, at + 2).and_then(|length| hello.get(at + 4..at + 4 + length));
-    // Nobody sends the type that hides it. Whoever does is refused, as without this module.
+    // No real client sends the `HIDDEN` type. One that does is rejected, as it would be without this module.
     if name.is_none_or(is_usable) || extension(hello, HIDDEN).is_some() {
         return false;
     }
@@ -42,7 +45,7 @@ pub(super) fn hide_name(bytes: &mut [u8]) -> bool {
     true
 }
 
-/// `ClientHello` as the client sent it, with whatever follows; other messages as they are.
+/// Restores a leading `ClientHello` to what the client sent. Other messages are unchanged.
 pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     let Some(at) = extension(messages, HIDDEN) else { return Cow::Borrowed(messages) };
     let mut messages = messages.to_vec();
@@ -50,14 +53,15 @@ pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(messages)
 }
 
-/// Does this record of ours ask for another `ClientHello`? Then its random begins like this, RFC 8446 section 4.1.3.
+/// Returns whether an outgoing record is a `HelloRetryRequest`, which has a fixed random value (RFC 8446
+/// section 4.1.3).
 pub(super) fn is_retry_request(record: &[u8]) -> bool {
-    // After the head, the head of the message, and a version.
+    // Skip the record header, the message header and the version.
     record.get(HEAD_SIZE + 6..).is_some_and(|random| random.starts_with(&[0xcf, 0x21, 0xad, 0x74]))
 }
 
-/// The content of the first record that has a meaning; before a second `ClientHello` comes one without, RFC 8446
-/// appendix D.4. `None`: it is not whole yet.
+/// Returns the content range of the first record, or `None` if it is incomplete. Skips the dummy change
+/// cipher spec record that precedes a second `ClientHello` (RFC 8446 appendix D.4).
 fn message(bytes: &[u8]) -> Option<Range<usize>> {
     let mut start = HEAD_SIZE;
     loop {
@@ -69,17 +73,18 @@ fn message(bytes: &[u8]) -> Option<Range<usize>> {
     }
 }
 
-/// Where the extension of a type begins in a `ClientHello` (RFC 8446 section 4.1.2), which may be cut short.
+/// Returns the offset of an extension in a possibly truncated `ClientHello` (RFC 8446 section 4.1.2).
 fn extension(hello: &[u8], kind: [u8; 2]) -> Option<usize> {
     if *hello.first()? != CLIENT_HELLO {
         return None;
     }
-    // Behind the message's type and length, a version and the random: session id, cipher suites, compression methods.
+    // Skip the message type, length, version and random, then the session ID, cipher suites and compression
+    // methods.
     let mut at = 1 + 3 + 2 + 32;
     at += 1 + usize::from(*hello.get(at)?);
     at += 2 + length(hello, at)?;
     at += 1 + usize::from(*hello.get(at)?);
-    // The length of all extensions; each has a type and a length of its own.
+    // Skip the total length of the extensions. Each extension has its own type and length.
     at += 2;
     while hello.get(at..at + 2)? != kind {
         at += 4 + length(hello, at + 2)?;
@@ -87,7 +92,8 @@ fn extension(hello: &[u8], kind: [u8; 2]) -> Option<usize> {
     Some(at)
 }
 
-/// Would rustls take this list of names? A list of one host name is all that there is, RFC 6066 section 3.
+/// Returns whether rustls would accept this name list. The only defined form is a single host name (RFC 6066
+/// section 3).
 fn is_usable(names: &[u8]) -> bool {
     let [_, _, HOST_NAME, _, _, ..] = names else { return false };
     let name = length(names, 3).and_then(|length| names.get(5..5 + length));

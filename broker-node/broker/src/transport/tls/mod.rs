@@ -1,4 +1,4 @@
-//! TLS towards devices: who they are, tickets, and the server's own certificate.
+//! TLS for devices: client authentication, session tickets and server certificates.
 
 mod failure;
 mod files;
@@ -33,40 +33,43 @@ pub(crate) use tickets::Tickets;
 pub(crate) use trust::{Candidate, Identity, Trust};
 pub(crate) use verifier::Verifier;
 
-/// Plaintext that TLS may hold for a client that does not read, bytes.
+/// The maximum plaintext that TLS buffers for a client that does not read, in bytes.
 pub(crate) const WRITE_BUFFER_MAX: usize = 32 * 1024;
 
-/// Of each record, RFC 8446 section 5.1; rustls counts it in.
+/// The size of a record header (RFC 8446 section 5.1), which rustls includes in the fragment size.
 const RECORD_HEAD_SIZE: usize = 5;
 
-/// The provider that every TLS configuration of this crate names: no process-wide default is relied on.
+/// Returns the provider for this crate's TLS configurations, which do not rely on a process-wide default.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
-/// What a TLS listener carries, as ALPN names it.
+/// The application protocol of a TLS listener, as negotiated by ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Carries {
     Mqtt,
-    /// The start of a WebSocket; browsers offer it.
+    /// HTTP, for the WebSocket upgrade. Browsers offer it.
     Http,
 }
 
 impl Carries {
-    /// A client that offers none of these but others is refused in the handshake, RFC 7301 section 3.2; one that offers
-    /// nothing is let in.
+    /// Returns the ALPN protocols. A client that offers only others is rejected in the handshake (RFC 7301
+    /// section 3.2). A client that offers none is accepted.
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
-            // The second is what devices of AWS IoT Core ask for.
+            // AWS IoT Core devices request the second one.
             Carries::Mqtt => vec![b"mqtt".to_vec(), b"x-amzn-mqtt-ca".to_vec()],
             Carries::Http => vec![b"http/1.1".to_vec()],
         }
     }
 }
 
-/// AES-128 with SHA-256 before AES-256 with SHA-384, whatever the client puts first: processors have instructions for
-/// SHA-256, and the key schedule of a handshake (RFC 8446 section 7.1) is some hundred hashes. It is the cipher suite that
-/// every implementation has (section 9.1); a client that offers others alone gets one of those.
+/// Returns a provider that prefers AES-128 with SHA-256 to AES-256 with SHA-384, regardless of the client's
+/// order.
+///
+/// CPUs have instructions for SHA-256, and a handshake's key schedule (RFC 8446 section 7.1) takes on the
+/// order of a hundred hashes. Every implementation supports this cipher suite (section 9.1). A client that
+/// offers only others gets one of those.
 fn device_provider() -> CryptoProvider {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     let is_first = |suite: &SupportedCipherSuite| {
@@ -81,13 +84,13 @@ fn device_provider() -> CryptoProvider {
     provider
 }
 
-/// What all TLS listeners of a node have in common. Verifier, tickets and certificate change underneath them at run time.
+/// The state shared by a node's TLS listeners. The verifier, tickets and certificate are updated at run time.
 #[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) verifier: Verifier,
     pub(crate) tickets: Arc<Tickets>,
     pub(crate) certificate: Arc<ServerCertificate>,
-    /// Bytes of content in a record to a client; `None`: up to the 16,384 that TLS has.
+    /// The maximum content size of an outgoing record in bytes, or `None` for the TLS limit of 16,384.
     pub(crate) record_size_max: Option<usize>,
 }
 
@@ -116,14 +119,14 @@ impl Setup {
         config.alpn_protocols = carries.protocols();
         config.ticketer = self.tickets.clone();
         config.send_tls13_tickets = 1;
-        // Only tickets, whose keys all nodes share: a cache of this node would resume at this node only.
+        // Resume only by ticket, whose keys all nodes share. A session cache would only work on this node.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.max_fragment_size = self.record_size_max.map(|size| size + RECORD_HEAD_SIZE);
         Ok(config)
     }
 }
 
-/// Makes TLS of TCP.
+/// Accepts TLS connections over TCP.
 #[derive(Clone)]
 pub(crate) struct Acceptor {
     usual: TlsAcceptor,
@@ -132,7 +135,7 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Shakes hands with a client whose `ClientHello` has come.
+    /// Performs the handshake with a client whose `ClientHello` has arrived.
     pub(crate) fn accept(&self, socket: TlsSocket) -> FallibleAccept<TlsSocket> {
         let acceptor = if socket.hides_name() { &self.restoring } else { &self.usual };
         acceptor.accept(socket).into_fallible()

@@ -1,5 +1,8 @@
-//! What speaks against the certificate of a client. The verifier tells rustls, of which QUIC passes on no more than an alert, and
-//! nobody says whose certificate it is: so the verifier also notes both for the handshake within which it is asked.
+//! Records why a client certificate was rejected.
+//!
+//! The verifier returns its error to rustls, but QUIC only passes on an alert, and neither reports whose
+//! certificate it was. The verifier therefore also records the error and the device for the current
+//! handshake.
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -8,11 +11,11 @@ use revoq_credentials::{DeviceName, Principal, TenantName};
 use rustls::Error;
 
 tokio::task_local! {
-    /// Of the handshake that this task performs.
+    /// The record for the handshake that this task performs.
     static HERE: Arc<Objection>;
 }
 
-/// Of one handshake; empty unless it refuses a certificate.
+/// The rejection record of one handshake. Empty unless a certificate was rejected.
 #[derive(Debug, Default)]
 pub(crate) struct Objection {
     device: OnceLock<(TenantName, DeviceName)>,
@@ -20,12 +23,12 @@ pub(crate) struct Objection {
 }
 
 impl Objection {
-    /// Performs a handshake: what its verifier notes is found here.
+    /// Runs a handshake, recording its verifier's findings here.
     pub(crate) fn within<F: Future>(self: Arc<Objection>, handshake: F) -> impl Future<Output = F::Output> {
         HERE.scope(self, handshake)
     }
 
-    /// Whose certificate it is, where an authority of ours vouches for it.
+    /// Returns the certificate's device, if one of our authorities issued it.
     pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
         self.device.get().cloned()
     }
@@ -35,7 +38,7 @@ impl Objection {
     }
 }
 
-/// Starts a task that goes on with the handshake within which this is called, if there is one.
+/// Spawns a task that inherits the current handshake's record, if there is one.
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     match HERE.try_with(Arc::clone) {
         Ok(objection) => tokio::spawn(objection.within(task)),
@@ -43,14 +46,14 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     };
 }
 
-/// The certificate of this client is refused.
+/// Records the device whose certificate is being rejected.
 pub(super) fn note_device(principal: &Principal) {
     let device = principal.device.clone().map(|device| (principal.tenant.clone(), device));
-    // Without a handshake nobody asks for it.
+    // Outside a handshake, nothing needs the record.
     let _ = HERE.try_with(|here| device.map(|device| here.device.set(device)));
 }
 
-/// The same error for rustls.
+/// Records an error, and returns it for rustls.
 pub(super) fn noted(error: Error) -> Error {
     let _ = HERE.try_with(|here| here.error.set(error.clone()));
     error

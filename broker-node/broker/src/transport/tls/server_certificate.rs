@@ -1,4 +1,4 @@
-//! The certificates that TLS listeners show, replaced at run time.
+//! The certificates that TLS listeners present, which can be replaced at run time.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,7 +15,8 @@ use webpki::EndEntityCert;
 use super::provider;
 use crate::error::Error;
 
-/// Shows the latest certificate that is for the name that the client asks for; without any, handshakes fail.
+/// Selects the current certificate for the name that the client requests. Handshakes fail until a certificate
+/// is set.
 #[derive(Debug, Default)]
 pub(crate) struct ServerCertificate {
     current: ArcSwapOption<Shown>,
@@ -23,14 +24,14 @@ pub(crate) struct ServerCertificate {
 
 #[derive(Debug)]
 struct Shown {
-    /// For clients that ask for another name or for none.
+    /// The default, for clients that request an unknown name or none.
     first: Arc<CertifiedKey>,
-    /// DNS names, in lower case, of all; wildcards with their star.
+    /// All certificates by lowercase DNS name. Wildcard names keep their `*`.
     names: HashMap<String, Arc<CertifiedKey>>,
 }
 
 impl ServerCertificate {
-    /// Replaces all. Of two for one name the former is shown.
+    /// Replaces all certificates. If two have the same name, the earlier one wins.
     pub(crate) fn set(&self, first: CertifiedKey, others: Vec<CertifiedKey>) {
         let first = Arc::new(first);
         let mut names = HashMap::new();
@@ -57,20 +58,21 @@ impl ResolvesServerCert for ServerCertificate {
 }
 
 impl Shown {
-    /// By a name in lower case, as rustls gives it. A star stands for the first label, RFC 6125 section 6.4.3.
+    /// Looks up a lowercase name, as rustls provides it. A wildcard matches the first label (RFC 6125 section
+    /// 6.4.3).
     fn find(&self, name: &str) -> Option<&Arc<CertifiedKey>> {
         let wildcard = || self.names.get(&format!("*.{}", name.split_once('.')?.1));
         self.names.get(name).or_else(wildcard)
     }
 }
 
-/// The names that a client may ask for to be shown this one; none where it cannot be read, such as X.509 v1.
+/// Returns the DNS names that select this certificate, or none if it cannot be parsed, as with X.509 v1.
 fn dns_names(certificate: &CertifiedKey) -> Vec<String> {
     let leaf = certificate.cert.first().and_then(|leaf| EndEntityCert::try_from(leaf).ok());
     leaf.map(|leaf| leaf.valid_dns_names().map(str::to_ascii_lowercase).collect()).unwrap_or_default()
 }
 
-/// A request for a certificate with these names, and the key to keep.
+/// Generates a key and a certificate signing request for these names.
 pub(crate) fn new_request(names: &[String]) -> Result<(Vec<u8>, KeyPair), Error> {
     let wrong =
         |error: rcgen::Error| Error::Certificate { what: "tls_names".to_owned(), problem: error.to_string() };
@@ -87,7 +89,8 @@ pub(crate) fn new_request(names: &[String]) -> Result<(Vec<u8>, KeyPair), Error>
     Ok((request.der().to_vec(), key))
 }
 
-/// What the control plane issued for a request, and from when on it should be renewed: two thirds of its life.
+/// Returns the certificate that the control plane issued, and its renewal time, at two thirds of its
+/// lifetime.
 pub(crate) fn from_issued(chain: Vec<Vec<u8>>, key: &KeyPair) -> Result<(CertifiedKey, Millis), Error> {
     let what = "the server certificate that the control plane issued";
     let wrong = |problem: String| Error::Certificate { what: what.to_owned(), problem };
@@ -100,7 +103,7 @@ pub(crate) fn from_issued(chain: Vec<Vec<u8>>, key: &KeyPair) -> Result<(Certifi
     Ok((certified(chain, key, what)?, renew))
 }
 
-/// Checks that certificate and key belong together.
+/// Checks that the certificate and key match.
 pub(super) fn certified(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

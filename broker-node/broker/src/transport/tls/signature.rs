@@ -1,7 +1,7 @@
-//! The handshake signature, verified by the bare public key of the leaf.
+//! Verifies the handshake signature with the leaf's raw public key.
 //!
-//! WebPKI refuses to read X.509 v1, and what is registered as it is need not please it. The proof of possession
-//! needs nothing of a certificate but its key.
+//! `webpki` does not parse X.509 v1, and a certificate that is registered as is need not pass its checks.
+//! Proof of possession only needs the certificate's key.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
 use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, PeerMisbehaved};
 use webpki::{EndEntityCert, RawPublicKeyEntity};
 
-/// A key that nobody can authenticate with, whatever it signs.
+/// The error for a key that can never authenticate, whatever it signs.
 #[derive(Debug, thiserror::Error)]
 #[error("the certificate's key cannot be used: {0}")]
 struct UnusableKey(x509::Key);
 
-/// TLS 1.3, RFC 8446 section 4.4.3.
+/// Verifies a TLS 1.3 signature (RFC 8446 section 4.4.3).
 pub(super) fn verify_tls13(
     message: &[u8],
     leaf: &CertificateDer<'_>,
@@ -28,7 +28,8 @@ pub(super) fn verify_tls13(
         .map_err(|error| unusable_key(leaf).unwrap_or(error))
 }
 
-/// TLS 1.2, RFC 5246 section 7.4.8. An ECDSA scheme there does not name the curve, so several algorithms may fit.
+/// Verifies a TLS 1.2 signature (RFC 5246 section 7.4.8). Its ECDSA schemes do not specify the curve, so
+/// several algorithms may apply.
 pub(super) fn verify_tls12(
     message: &[u8],
     leaf: &CertificateDer<'_>,
@@ -47,7 +48,8 @@ pub(super) fn verify_tls12(
     Err(unusable_key(leaf).unwrap_or_else(|| CertificateError::BadSignature.into()))
 }
 
-/// WebPKI looks at less than a whole parse does, where it reads the certificate at all.
+/// Extracts the public key. Tries `webpki` first, which does less work than a full parse but cannot read
+/// every certificate.
 fn public_key(leaf: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
     if let Ok(leaf) = EndEntityCert::try_from(leaf) {
         return Ok(leaf.subject_public_key_info());
@@ -56,7 +58,7 @@ fn public_key(leaf: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'stat
     Ok(SubjectPublicKeyInfoDer::from(parsed.spki))
 }
 
-/// Why no signature of this leaf's key is ever accepted; `None` where it is no matter of the key.
+/// Returns why no signature from this leaf's key can be accepted, or `None` if the key is not the problem.
 fn unusable_key(leaf: &CertificateDer<'_>) -> Option<Error> {
     let key = x509::parse(leaf).ok()?.key;
     let why = || CertificateError::Other(OtherError(Arc::new(UnusableKey(key))));

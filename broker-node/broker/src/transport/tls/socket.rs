@@ -1,4 +1,4 @@
-//! The socket under TLS: it looks at what comes first, and lets a session ticket travel with what follows it.
+//! The socket beneath TLS. It inspects the first bytes, and coalesces the session ticket with the next write.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -10,37 +10,37 @@ use tokio::net::TcpStream;
 
 use super::hello;
 
-/// Content types of TLS records, RFC 8446 section 5.1: a handshake starts with the first; from `ServerHello` on all it
-/// has to say looks like the second.
+/// TLS record content types (RFC 8446 section 5.1). A handshake starts with the first. After `ServerHello`,
+/// its records appear as the second.
 const HANDSHAKE: u8 = 0x16;
 const APPLICATION_DATA: u8 = 0x17;
-/// Records that are written in one call at most, as rustls has it.
+/// The maximum number of records per write, as in rustls.
 const SLICES_MAX: usize = 64;
-/// Bytes that are read at a time until `ClientHello` is whole. Most have less.
+/// The read size until the `ClientHello` is complete. Most are smaller.
 const HELLO_SIZE: usize = 2048;
 
-/// A TCP socket under TLS.
+/// A TCP socket beneath TLS.
 ///
-/// A server's last words in a handshake of TLS 1.3 are tickets (RFC 8446 section 4.6.1), and no client waits for them. In a
-/// packet of their own they cost as much as the answer to CONNECT, so they wait here for that.
+/// A TLS 1.3 server ends its handshake with tickets (RFC 8446 section 4.6.1), which no client waits for.
+/// Sending them in their own packet costs as much as sending CONNACK, so they are held back and sent with it.
 pub(crate) struct TlsSocket {
     tcp: TcpStream,
     phase: Phase,
-    /// The client asks for a server name that cannot be used: see [`hello`].
+    /// Whether the client requested an invalid server name: see [`hello`].
     hides_name: bool,
-    /// Another `ClientHello` comes next, which has that name too.
+    /// Whether a second `ClientHello`, with the same name, is expected next.
     awaits_hello: bool,
-    /// Was read, and TLS has yet to see it.
+    /// Bytes that have been read but not yet passed to TLS.
     early: Vec<u8>,
-    /// Goes before everything else.
+    /// Bytes held back, which must be written before anything else.
     held: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Nothing was read yet.
+    /// Nothing has been read yet.
     Silent,
-    /// What came first is no TLS.
+    /// The first bytes were not TLS.
     Foreign,
     Handshake,
     Open,
@@ -52,27 +52,27 @@ impl TlsSocket {
         TlsSocket { tcp, phase: Phase::Silent, hides_name: false, awaits_hello: false, early, held }
     }
 
-    /// Waits for the client's first words.
+    /// Waits for the `ClientHello`.
     pub(crate) async fn greet(&mut self) -> io::Result<()> {
         poll_fn(|cx| self.poll_hello(cx)).await
     }
 
-    /// Whether the client asks for a server name that cannot be used, and that TLS does not see.
+    /// Returns whether the client requested an invalid server name, which is hidden from TLS.
     pub(super) fn hides_name(&self) -> bool {
         self.hides_name
     }
 
-    /// The handshake is done: from now on what is held goes out with what is written, or by a flush.
+    /// Marks the handshake as complete. Held bytes are now sent with the next write or flush.
     pub(crate) fn open(&mut self) {
         self.phase = Phase::Open;
     }
 
-    /// Whether the peer said nothing at all before the handshake failed.
+    /// Returns whether the peer sent nothing before the handshake failed.
     pub(crate) fn is_silent(&self) -> bool {
         self.phase == Phase::Silent
     }
 
-    /// Whether the handshake failed because what came first is no TLS.
+    /// Returns whether the handshake failed because the first bytes were not TLS.
     pub(crate) fn is_foreign(&self) -> bool {
         self.phase == Phase::Foreign
     }
@@ -81,12 +81,13 @@ impl TlsSocket {
         &self.tcp
     }
 
-    /// In a handshake the peer waits for what starts in clear; what does not is a ticket, or an alert as the handshake fails.
+    /// Returns whether a write can be held back. During the handshake, the peer waits for flights that start
+    /// in plaintext. Any other write is a ticket, or an alert for a failed handshake.
     fn may_wait(&self, first: Option<&u8>) -> bool {
         self.phase == Phase::Handshake && (first == Some(&APPLICATION_DATA) || !self.held.is_empty())
     }
 
-    /// Reads until `ClientHello` is whole, or nothing more comes.
+    /// Reads until the `ClientHello` is complete or the stream ends.
     fn poll_hello(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !hello::is_whole(&self.early) {
             let mut bytes = [0; HELLO_SIZE];
@@ -102,7 +103,7 @@ impl TlsSocket {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads, and refuses what is no TLS.
+    /// Reads from the socket, and fails if the first byte is not TLS.
     fn poll_tcp(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
         ready!(Pin::new(&mut self.tcp).poll_read(cx, buffer))?;
@@ -126,7 +127,7 @@ impl TlsSocket {
         Poll::Ready(Ok(()))
     }
 
-    /// So much of what is held has left.
+    /// Removes `written` bytes from the held data.
     fn release(&mut self, written: usize) -> io::Result<()> {
         if written == 0 {
             return Err(io::ErrorKind::WriteZero.into());
@@ -223,7 +224,7 @@ mod tests {
         (TlsSocket::new(server.expect("it is accepted").0), client.expect("it listens"))
     }
 
-    /// What has arrived, in one read.
+    /// Returns the result of one read.
     async fn arrived(peer: &mut TcpStream) -> Vec<u8> {
         let mut bytes = [0; 4096];
         let count = peer.read(&mut bytes).await.expect("it is open");

@@ -15,7 +15,8 @@ use crate::error::Error;
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A certificate is looked at at least this often, however long it lasts: the wall clock may be moved.
+/// The longest sleep between renewal checks, whatever the certificate's lifetime, because the wall clock may
+/// be adjusted.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 /// The server certificates, and where they come from.
@@ -31,10 +32,11 @@ enum Origin {
 }
 
 impl Source {
-    /// Reads the files that the configuration names. Without any it checks the names, and the certificate comes later.
+    /// Reads the configured files. If there are none, validates the names, and the certificate is issued
+    /// later.
     ///
     /// # Errors
-    /// What is wrong with a file or a name.
+    /// Fails if a file or a name is invalid.
     pub(crate) fn open(config: &Config) -> Result<Source, Error> {
         let certificate = Arc::<ServerCertificate>::default();
         let origin = match Files::new(config) {
@@ -76,7 +78,7 @@ async fn keep_issued(channel: &ControlChannel, names: &[String], current: &Serve
         }
         match issue(channel, names, current).await {
             Ok(next) => {
-                // A certificate that is past two thirds of its life already must not be asked for without end.
+                // Avoid a busy loop if the new certificate is already past two thirds of its lifetime.
                 renew = next.max(Millis(clock::now().wall + 60_000));
                 pause = PAUSE_MIN;
             }
@@ -89,7 +91,7 @@ async fn keep_issued(channel: &ControlChannel, names: &[String], current: &Serve
     }
 }
 
-/// When to renew it.
+/// Requests and installs a certificate, and returns its renewal time.
 async fn issue(
     channel: &ControlChannel,
     names: &[String],

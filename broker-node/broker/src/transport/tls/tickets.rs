@@ -1,4 +1,4 @@
-//! TLS session tickets under keys that all nodes share, RFC 8446 section 4.6.1 and RFC 5077.
+//! TLS session tickets, encrypted with keys that all nodes share (RFC 8446 section 4.6.1 and RFC 5077).
 
 use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,18 +12,20 @@ use rustls::server::ProducesTickets;
 const NAME_LENGTH: usize = 16;
 const NONCE_LENGTH: usize = 12;
 
-/// Rotations that each key outlives: the control plane keeps the current key and the two before it.
+/// The number of rotations that a key survives. The control plane keeps the current key and the previous two.
 const ROTATIONS: u64 = 2;
-/// Seconds, RFC 8446 section 4.6.1.
+/// The maximum ticket lifetime in seconds (RFC 8446 section 4.6.1).
 const LIFETIME_MAX: u32 = 7 * 24 * 3600;
 
-/// The keys, current first; the others only decrypt. Without any, tickets are neither issued nor accepted.
+/// The ticket keys. The first is current, and the others only decrypt. Without keys, tickets are neither
+/// issued nor accepted.
 ///
-/// A ticket is good as long as its key is there: for two rotations at least, and three at most. Clients are told the
-/// former. What a resumed handshake says of a client is judged as that of any other, so nothing else has to end a ticket.
+/// A ticket is valid while its key exists: for at least two rotation periods, which is the advertised
+/// lifetime, and at most three. A resumed client is evaluated like any other, so tickets never need to be
+/// revoked.
 pub(crate) struct Tickets {
     keys: ArcSwap<Vec<Key>>,
-    /// Seconds for which a ticket is good that is given out now.
+    /// The lifetime of a ticket issued now, in seconds.
     lifetime: AtomicU32,
 }
 
@@ -33,27 +35,27 @@ struct Key {
 }
 
 impl Default for Tickets {
-    /// Without keys.
+    /// Starts with no keys.
     fn default() -> Tickets {
         let lifetime = lifetime(Settings::default().ticket_rotation);
         Tickets { keys: ArcSwap::default(), lifetime: AtomicU32::new(lifetime) }
     }
 }
 
-/// Seconds for which a key outlives the moment at which it is replaced.
+/// Returns how long a key remains valid after it is replaced, in seconds.
 fn lifetime(rotation: Duration) -> u32 {
     let seconds = rotation.as_secs().saturating_mul(ROTATIONS);
     u32::try_from(seconds).map_or(LIFETIME_MAX, |seconds| seconds.min(LIFETIME_MAX))
 }
 
 impl Tickets {
-    /// The setting `ticket_rotation` in force: how often the control plane replaces the current key.
+    /// Applies the `ticket_rotation` setting, which is how often the control plane replaces the current key.
     pub(crate) fn set_rotation(&self, rotation: Duration) {
         self.lifetime.store(lifetime(rotation), Ordering::Relaxed);
     }
 
-    /// Replaces all keys. A key of another length than 16 (name) and 32 (key) bytes is left out; their number is
-    /// returned.
+    /// Replaces all keys. Skips any without a 16-byte name and a 32-byte key, and returns how many were
+    /// skipped.
     pub(crate) fn set<'a>(&self, keys: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> usize {
         let mut refused = 0;
         let mut parsed = Vec::new();
@@ -77,7 +79,8 @@ impl ProducesTickets for Tickets {
         self.lifetime.load(Ordering::Relaxed)
     }
 
-    /// Name, nonce, sealed state. Nonces are random: keys are rotated every few hours, far below 2^32 tickets.
+    /// Returns the key name, the nonce and the sealed state. Random nonces are safe because keys rotate every
+    /// few hours, long before 2^32 tickets.
     fn encrypt(&self, plain: &[u8]) -> Option<Vec<u8>> {
         let keys = self.keys.load();
         let Key { name, key } = keys.first()?;

@@ -1,5 +1,5 @@
-//! Cryptography for clients whose server name is hidden from rustls (see [`super::hello`]): the hash of the handshake is
-//! that of what the client sent.
+//! Cryptography for clients whose server name is hidden from rustls (see [`super::hello`]). The transcript
+//! hash covers the bytes that the client actually sent.
 
 use std::sync::{Arc, LazyLock};
 
@@ -9,7 +9,8 @@ use rustls::{SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite};
 
 use super::{device_provider, hello};
 
-/// As [`device_provider`] but for the hash. It is made once: rustls wants cipher suites that last for ever.
+/// Like [`device_provider`], but with the restoring hash. It is built once, because rustls needs `'static`
+/// cipher suites.
 pub(super) fn restoring_provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let mut provider = device_provider();
@@ -60,7 +61,7 @@ impl Hash for RestoringHash {
     }
 }
 
-/// Gets each message of the handshake whole, `ClientHello` in one call too.
+/// A hash context that relies on receiving each handshake message, including `ClientHello`, in a single call.
 struct RestoringContext(Box<dyn Context>);
 
 impl Context for RestoringContext {

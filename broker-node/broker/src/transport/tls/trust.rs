@@ -1,4 +1,5 @@
-//! Whom a client certificate makes the client: a device that an authority of ours names, or a leaf that must be looked up.
+//! Identifies a client by its certificate: either a device named by one of our authorities, or a leaf that
+//! must be looked up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,21 +17,21 @@ use webpki::{EndEntityCert, KeyUsage};
 
 use crate::cache::Cache;
 
-/// A leaf whose key the client has proved to hold.
+/// The identity of a leaf whose key the client has proved it holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
-    /// An authority of ours vouches for it and names the device.
+    /// One of our authorities issued the leaf, which names the device.
     Vouched(Principal),
-    /// Nobody vouches for it: it may be registered as it is.
+    /// None of our authorities issued the leaf, but it may be registered as is.
     Unknown {
-        /// Of the whole leaf.
+        /// The fingerprint of the whole leaf.
         fingerprint: Fingerprint,
-        /// Its notAfter.
+        /// The leaf's notAfter time.
         not_after: Millis,
     },
 }
 
-/// A leaf that nobody vouches for, and the external authorities of which one may take it at its first use.
+/// An unknown leaf, and the external authorities that may register it on first use.
 #[derive(Debug)]
 pub(crate) struct Candidate {
     newcomer: Newcomer,
@@ -38,16 +39,17 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
-    /// What is for the control plane to decide, or why that needs not be asked.
+    /// Returns the request for the control plane to decide on, or the reason why the leaf can be rejected
+    /// locally.
     pub(crate) fn judge(&self, now: Millis) -> Result<&Newcomer, NotTaken> {
         self.authorities.taker(&self.newcomer, now).map(|_| &self.newcomer)
     }
 }
 
-/// The authorities of the view that sign here, as trust anchors, and what was found out about leaves.
+/// The view's signing authorities as trust anchors, and a cache of results per leaf.
 ///
-/// What a client sends beside its leaf does not matter: whatever an authority of ours signed hangs directly below it. So the
-/// answer follows from the leaf and the authorities alone, and is the same wherever and whenever it is asked for.
+/// Intermediates sent by the client are ignored, because our authorities sign leaves directly. The result
+/// therefore depends only on the leaf and the authorities, and is the same on any node at any time.
 pub(crate) struct Trust {
     anchors: ArcSwap<Anchors>,
     external: ArcSwap<ExternalAuthorities>,
@@ -58,13 +60,14 @@ pub(crate) struct Trust {
 #[derive(Default)]
 struct Anchors {
     anchors: Vec<TrustAnchor<'static>>,
-    /// All that sign, those that are not usable included.
+    /// All signing authorities, including unusable ones.
     of: Vec<Voucher>,
-    /// At the same index as its anchor.
+    /// The authority for the anchor at the same index.
     vouchers: Vec<Voucher>,
 }
 
-/// An authority, as what it vouches for needs to know it. Whatever it issued was registered when it was signed.
+/// The details of an authority that its leaves need. Every certificate that it issued was registered at
+/// signing.
 #[derive(Clone, PartialEq, Eq)]
 struct Voucher {
     tenant: TenantName,
@@ -73,7 +76,7 @@ struct Voucher {
     not_after: Millis,
 }
 
-/// What holds at any time.
+/// The time-independent facts about a leaf.
 #[derive(Clone)]
 struct Leaf {
     identity: Identity,
@@ -86,13 +89,13 @@ impl Trust {
         Trust { anchors, external, known: Cache::new(cached_max), algorithms }
     }
 
-    /// Takes over the authorities of a view, if there are others than before; their states do not matter here. An
-    /// authority that is no usable trust anchor vouches for nobody.
+    /// Adopts the view's authorities if they have changed, regardless of their states. An authority that is
+    /// not a usable trust anchor vouches for no leaf.
     pub(crate) fn update(&self, view: &View) {
         if !self.external.load().are_those_of(view.authorities()) {
             self.external.store(Arc::new(ExternalAuthorities::among(view.authorities().cloned())));
         }
-        // What an external authority says of devices is not ours: its leaves are looked up.
+        // Device names from an external authority are not trusted, so its leaves are looked up.
         let signing = || view.authorities().filter(|authority| authority.signs);
         let vouchers: Vec<_> = signing().map(Voucher::from).collect();
         if vouchers == self.anchors.load().of {
@@ -112,11 +115,11 @@ impl Trust {
         self.known.clear();
     }
 
-    /// Who the owner of a leaf is. It need not have been verified before. Whether it has expired is for the verdict to say,
-    /// which looks at what denies it first.
+    /// Identifies the owner of a leaf, which need not have been verified yet. Expiry is left to the verdict,
+    /// which checks for denials first.
     ///
     /// # Errors
-    /// A certificate that cannot be read, or that is not valid yet.
+    /// Fails if the certificate cannot be parsed or is not yet valid.
     pub(crate) fn identify(
         &self,
         leaf: &CertificateDer<'_>,
@@ -130,7 +133,8 @@ impl Trust {
         if now < known.not_before { Err(CertificateError::NotValidYet) } else { Ok(known.identity) }
     }
 
-    /// Of a leaf that nobody vouches for, with what the client sent beside it. `None`: no external authority takes any.
+    /// Builds a candidate from the chain of an unknown leaf. Returns `None` if no external authority
+    /// registers certificates on first use.
     pub(crate) fn candidate(&self, chain: &[CertificateDer<'_>]) -> Option<Box<Candidate>> {
         let authorities = self.external.load_full();
         if !authorities.take_any() {
@@ -140,7 +144,7 @@ impl Trust {
         Some(Box::new(Candidate { newcomer, authorities }))
     }
 
-    /// Leaves that are remembered.
+    /// Returns the number of cached leaves.
     pub(crate) fn cached(&self) -> usize {
         self.known.len()
     }
@@ -165,14 +169,14 @@ impl Trust {
         let unknown = Identity::Unknown { fingerprint, not_after: parsed.not_after };
         let leaf = Leaf { identity: vouched.unwrap_or(unknown), not_before: parsed.not_before };
         self.known.keep(fingerprint, leaf.clone());
-        // Looked at after keeping: of this and `update`, the later one sees the other.
+        // Check after inserting, so that whichever of this and `update` runs later sees the other.
         if !Arc::ptr_eq(&anchors, &self.anchors.load()) {
             self.known.remove(&fingerprint);
         }
         Ok(leaf)
     }
 
-    /// The authority that signed a leaf. Whatever WebPKI dislikes only means that nobody vouches for it.
+    /// Returns the authority that signed a leaf. Any `webpki` error just means that none vouches for it.
     fn voucher(&self, anchors: &Anchors, leaf: &CertificateDer<'_>, valid_at: Millis) -> Option<Voucher> {
         let end_entity = EndEntityCert::try_from(leaf).ok()?;
         let path = end_entity.verify_for_usage(
@@ -190,7 +194,7 @@ impl Trust {
     }
 }
 
-/// The device that one of our certificates names. An authority names devices of its own tenant only.
+/// Returns the device named in one of our certificates. An authority can only name devices of its own tenant.
 fn device(parsed: &x509::Parsed, tenant: &TenantName) -> Option<DeviceName> {
     let mut devices = parsed.uris.iter().filter_map(|uri| uri.parse::<DeviceUri>().ok());
     devices.find(|uri| uri.tenant == *tenant).map(|uri| uri.device)

@@ -1,4 +1,4 @@
-//! What rustls asks about a client's certificate, answered from the view.
+//! The rustls client certificate verifier, backed by the view.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use super::trust::{Identity, Trust};
 use super::{hello, objection, signature};
 use crate::clock::{self, Now};
 
-/// Refuses inside the handshake what is known to be denied for ever. What is suspended is refused in CONNACK: after that,
-/// clients try again, and many of them give up when a handshake fails.
+/// Rejects permanently denied certificates during the handshake. Suspended ones are rejected in CONNACK
+/// instead, because clients retry after that, while many give up after a failed handshake.
 ///
-/// A leaf that nobody vouches for passes once its signature is proved: whether it is registered takes a look-up, and the
-/// handshake is no place to wait for one.
+/// An unknown leaf passes once its signature is verified. Checking its registration needs a lookup, which the
+/// handshake cannot wait for.
 ///
-/// A resumed handshake asks none of this, so the verdict is repeated after every handshake.
+/// A resumed handshake skips the verifier, so the verdict is repeated after every handshake.
 #[derive(Clone, Debug)]
 pub(crate) struct Verifier {
     view: Arc<ArcSwap<View>>,
     trust: Arc<Trust>,
     algorithms: WebPkiSupportedAlgorithms,
-    /// Of clients whose server name is hidden from rustls: see [`super::hello`].
+    /// Whether the client's server name is hidden from rustls: see [`super::hello`].
     restores: bool,
 }
 
@@ -40,7 +40,7 @@ impl Verifier {
         Verifier { view, trust, algorithms, restores: false }
     }
 
-    /// For clients whose server name is hidden from rustls.
+    /// Returns a verifier for clients whose server name is hidden from rustls.
     pub(super) fn restoring(&self) -> Verifier {
         Verifier { restores: true, ..self.clone() }
     }
@@ -71,7 +71,7 @@ impl Verifier {
     }
 }
 
-/// Whether it may end.
+/// Returns whether a denial is temporary.
 fn is_for_now(cause: &Cause) -> bool {
     let (Cause::Certificate(state) | Cause::Authority(state) | Cause::Tenant(state)) = cause else {
         return false;
@@ -79,7 +79,7 @@ fn is_for_now(cause: &Cause) -> bool {
     *state == State::Suspended
 }
 
-/// The alert that says most of a cause, RFC 8446 section 6.2.
+/// Returns the error whose alert best describes a cause (RFC 8446 section 6.2).
 fn refusal(cause: &Cause) -> CertificateError {
     match cause {
         Cause::Expired => CertificateError::Expired,
@@ -99,7 +99,8 @@ impl ClientCertVerifier for Verifier {
         self.client_certificate() == ClientCertificate::Required
     }
 
-    /// None: the list may be long, changes at run time, and clients of one certificate do not need it.
+    /// Sends no hints: the list may be long and changes at run time, and a client with one certificate does
+    /// not need it.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -120,7 +121,7 @@ impl ClientCertVerifier for Verifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // Here it is the messages that are signed; in TLS 1.3 it is their hash.
+        // TLS 1.2 signs the messages themselves, whereas TLS 1.3 signs their hash.
         let message = if self.restores { hello::restored(message) } else { Cow::Borrowed(message) };
         signature::verify_tls12(&message, cert, dss, &self.algorithms)
     }

@@ -1,4 +1,4 @@
-//! Frames, RFC 6455 section 5: bytes in, payload and control frames out.
+//! WebSocket framing (RFC 6455 section 5): decodes bytes into payload and control frames.
 
 use std::io::Cursor;
 
@@ -6,12 +6,12 @@ use bytes::Bytes;
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
-/// RFC 6455 section 5.2: the longest header, of a client's frame.
+/// The maximum header size of a client frame (RFC 6455 section 5.2).
 const HEADER_MAX: usize = 14;
 /// RFC 6455 section 5.5.
 const CONTROL_PAYLOAD_MAX: u64 = 125;
 
-/// How a client breaks the rules.
+/// A protocol violation by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
     #[error("a WebSocket frame against RFC 6455")]
@@ -26,7 +26,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// For the close frame, RFC 6455 section 7.4.1.
+    /// Returns the status code for the close frame (RFC 6455 section 7.4.1).
     pub(super) fn code(self) -> CloseCode {
         match self {
             Fault::Protocol => CloseCode::Protocol,
@@ -41,23 +41,23 @@ impl Fault {
 struct Frame {
     opcode: OpCode,
     mask: [u8; 4],
-    /// Payload that is still to come, bytes.
+    /// The number of payload bytes remaining.
     left: u64,
 }
 
 /// Reads a client's frames.
 pub(super) struct Reader {
-    /// A header that is not whole yet.
+    /// An incomplete header.
     head: [u8; HEADER_MAX],
     head_len: usize,
     frame: Option<Frame>,
-    /// Of the message that is not whole yet, the bytes in the frames so far.
+    /// The size so far of an incomplete message, in bytes.
     message: Option<u64>,
     message_max: u64,
-    /// The payload of a control frame, at most 125 bytes; no memory while there is none.
+    /// The payload of a control frame, at most 125 bytes. Unallocated between control frames.
     control: Vec<u8>,
     ping: Option<Bytes>,
-    /// What our close frame answers to the client's.
+    /// The code with which to respond to the client's close frame.
     close: Option<CloseCode>,
 }
 
@@ -75,7 +75,7 @@ impl Reader {
         }
     }
 
-    /// The client sent a close frame: nothing comes after it.
+    /// Returns whether the client has sent a close frame, after which nothing follows.
     pub(super) fn is_closed(&self) -> bool {
         self.close.is_some()
     }
@@ -84,12 +84,12 @@ impl Reader {
         self.close
     }
 
-    /// The payload of the latest ping that was not answered.
+    /// Takes the payload of the latest unanswered ping.
     pub(super) fn take_ping(&mut self) -> Option<Bytes> {
         self.ping.take()
     }
 
-    /// Moves the payload of binary frames, unmasked, to the front of `bytes`: its length.
+    /// Unmasks the payload of binary frames, moves it to the front of `bytes`, and returns its length.
     pub(super) fn take(&mut self, bytes: &mut [u8]) -> Result<usize, Fault> {
         let (mut from, mut to) = (0, 0);
         while from < bytes.len() && !self.is_closed() {
@@ -114,7 +114,7 @@ impl Reader {
         Ok(to)
     }
 
-    /// How many bytes of it belong to the header.
+    /// Parses header bytes, and returns how many were consumed.
     fn take_header(&mut self, bytes: &[u8]) -> Result<usize, Fault> {
         let known = self.head_len;
         let count = bytes.len().min(HEADER_MAX - known);
@@ -127,7 +127,7 @@ impl Reader {
         };
         let whole = usize::try_from(cursor.position()).map_err(|_| Fault::Protocol)?;
         self.head_len = 0;
-        // The length has one form only, the shortest.
+        // The length must use the shortest encoding.
         if header.len(length) != whole {
             return Err(Fault::Protocol);
         }
@@ -147,7 +147,7 @@ impl Reader {
             OpCode::Control(_) => {}
             OpCode::Data(Data::Text) => return Err(Fault::Text),
             OpCode::Data(data) => {
-                // A message ends before the next one begins, and only what has begun is continued.
+                // A message must end before the next begins, and a continuation needs a message in progress.
                 if self.message.is_some() != (data == Data::Continue) {
                     return Err(Fault::Protocol);
                 }
@@ -162,7 +162,7 @@ impl Reader {
         Ok(())
     }
 
-    /// If it is over.
+    /// Completes the current frame if all of its payload has been read.
     fn end_frame(&mut self) -> Result<(), Fault> {
         let Some(Frame { opcode, left: 0, .. }) = self.frame else { return Ok(()) };
         self.frame = None;
@@ -171,14 +171,14 @@ impl Reader {
         match control {
             Control::Ping => self.ping = Some(payload.into()),
             Control::Close => self.close = Some(close_code(&payload)?),
-            // An answer to no ping of ours, which is permitted.
+            // Unsolicited pongs are allowed.
             Control::Pong | Control::Reserved(_) => {}
         }
         Ok(())
     }
 }
 
-/// What answers a close frame with this payload: its own code, RFC 6455 section 5.5.1.
+/// Returns the code for responding to a close frame, which echoes the client's (RFC 6455 section 5.5.1).
 fn close_code(payload: &[u8]) -> Result<CloseCode, Fault> {
     match payload {
         [] => Ok(CloseCode::Normal),
@@ -193,7 +193,7 @@ fn close_code(payload: &[u8]) -> Result<CloseCode, Fault> {
     }
 }
 
-/// Unmasks, and turns the mask so that it fits what follows.
+/// Unmasks `bytes`, and rotates the mask to align it with the bytes that follow.
 fn unmask(bytes: &mut [u8], mask: &mut [u8; 4]) {
     let word = u32::from_ne_bytes(*mask);
     let (words, rest) = bytes.as_chunks_mut::<4>();
@@ -206,13 +206,13 @@ fn unmask(bytes: &mut [u8], mask: &mut [u8; 4]) {
     mask.rotate_left(rest.len());
 }
 
-/// A binary frame of ours, as far as it has not left.
+/// The unwritten part of an outgoing binary frame.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DataFrame {
     head: [u8; 10],
     from: u8,
     to: u8,
-    /// Payload, bytes.
+    /// The number of payload bytes remaining.
     pub(super) left: usize,
 }
 
@@ -226,17 +226,17 @@ impl DataFrame {
         frame
     }
 
-    /// Has a part of it left, and not all?
+    /// Returns whether the frame is partially written.
     pub(super) fn is_midway(&self) -> bool {
         self.from > 0 && self.left > 0
     }
 
-    /// The header.
+    /// Returns the unwritten part of the header.
     pub(super) fn head(&self) -> &[u8] {
         &self.head[usize::from(self.from)..usize::from(self.to)]
     }
 
-    /// At most that many bytes have left: how many of them were the header's, and how many payload.
+    /// Advances by up to `count` written bytes, and returns how many were header and how many payload.
     pub(super) fn advance(&mut self, count: usize) -> (usize, usize) {
         let of_head = self.head().len().min(count);
         let of_payload = self.left.min(count - of_head);
@@ -246,7 +246,7 @@ impl DataFrame {
     }
 }
 
-/// Control frames of ours, whole.
+/// Encodes complete outgoing control frames.
 pub(super) mod control {
     use bytes::Bytes;
     use tungstenite::protocol::frame::coding::{CloseCode, Control, OpCode};

@@ -1,8 +1,8 @@
-//! MQTT over WebSocket, RFC 6455 and MQTT 5.0 section 6: a stream of bytes in binary frames.
+//! MQTT over WebSocket (RFC 6455 and MQTT 5.0 section 6): a byte stream in binary frames.
 //!
-//! tungstenite parses requests and frame headers. Its own stream is not used: it collects whole messages in a buffer of
-//! each connection, where MQTT only wants the bytes, which may be cut into frames anywhere. Here a payload is unmasked
-//! where it was read, and an idle connection holds no buffer.
+//! tungstenite parses requests and frame headers. Its stream type is not used, because it collects whole
+//! messages in a per-connection buffer, while MQTT only needs the bytes, which may be split into frames
+//! anywhere. Here, payloads are unmasked in place, and an idle connection holds no buffer.
 
 mod frames;
 #[cfg(test)]
@@ -21,31 +21,32 @@ use tungstenite::protocol::frame::coding::CloseCode;
 use frames::{DataFrame, Reader, control};
 pub(crate) use upgrade::{NoWebSocket, Terms, upgrade};
 
-/// What a frame and a message may hold beyond the largest packet, bytes: several packets may share a message.
+/// How many bytes a frame or message may exceed the maximum packet size by, since several packets may share a
+/// message.
 const BEYOND_PACKET: u64 = 64 * 1024;
-/// Frames of ours that are written in one call at most. Room for all is made on the stack, for a lone one too.
+/// The maximum number of frames per write. Stack space for all of them is set up even for a single frame.
 const FRAMES_MAX: usize = 32;
 
-/// The server's end of a WebSocket, polled in both directions by one task.
+/// The server side of a WebSocket. One task polls both directions.
 pub(crate) struct WebSocket<S> {
     io: S,
     reader: Reader,
     /// The data frame that is being written.
     begun: DataFrame,
-    /// A control frame on its way, ...
+    /// The control frame that is being written.
     control: Bytes,
-    /// ... and the payload of the pong that follows it: the latest ping's, RFC 6455 section 5.5.3.
+    /// The payload of the next pong, which is that of the latest ping (RFC 6455 section 5.5.3).
     pong: Option<Bytes>,
-    /// What our close frame will say.
+    /// The status code for our close frame.
     code: CloseCode,
-    /// It is on its way, or has left.
+    /// Whether our close frame is queued or has been sent.
     is_closing: bool,
-    /// The client broke the protocol: nothing of what it sends is looked at any more.
+    /// Whether the client violated the protocol, after which its input is ignored.
     is_broken: bool,
 }
 
 impl<S> WebSocket<S> {
-    /// After the upgrade; `packet_size_max` in bytes.
+    /// Wraps an upgraded stream. `packet_size_max` is in bytes.
     fn new(io: S, packet_size_max: u32) -> WebSocket<S> {
         WebSocket {
             io,
@@ -59,27 +60,28 @@ impl<S> WebSocket<S> {
         }
     }
 
-    /// What carries it.
+    /// Returns the underlying stream.
     pub(crate) fn get_ref(&self) -> &S {
         &self.io
     }
 
-    /// Has a part of a frame left? Then nothing can follow but its rest.
+    /// Returns whether a frame is partially written, in which case its remainder must come next.
     pub(crate) fn is_midway(&self) -> bool {
         self.begun.is_midway()
     }
 
-    /// Does a control frame wait to be written by [`WebSocket::poll_flush`]?
+    /// Returns whether a control frame is waiting to be written by [`WebSocket::poll_flush`].
     pub(crate) fn owes(&self) -> bool {
         (self.pong.is_some() || !self.control.is_empty()) && !self.is_midway()
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
-    /// Reads payload into `buffer`; zero is the end. What breaks RFC 6455 or a limit is an error of the kind
-    /// `InvalidData`.
+    /// Reads payload into `buffer`. Returns zero at the end of the stream. Violations of RFC 6455 or of a
+    /// limit fail with `InvalidData`.
     pub(crate) fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        // Frames without payload may come for ever; that each read costs tokio's budget bounds the loop.
+        // A client can send empty frames indefinitely. Each read uses up tokio's cooperative budget, which
+        // bounds the loop.
         loop {
             if self.reader.is_closed() || (self.is_broken && !self.is_closing) {
                 return Poll::Ready(Ok(0));
@@ -102,7 +104,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             }
             if let Some(ping) = self.reader.take_ping() {
                 self.pong = Some(ping);
-                // Where it has to wait, `owes` says so. A fault is found again by flushing: what was read comes first.
+                // If the pong has to wait, `owes` reports it. A write error recurs on flush, after the input
+                // has been handled.
                 let _ = self.poll_controls(cx);
             }
             if payload > 0 {
@@ -111,8 +114,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         }
     }
 
-    /// Writes packets, each as a frame; the count is of payload. Until [`WebSocket::is_midway`] is false again, the next
-    /// call must bring the rest.
+    /// Writes one frame per packet, and returns the number of payload bytes written. While
+    /// [`WebSocket::is_midway`] is true, the next call must pass the remaining bytes.
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             let mut frames = [DataFrame::default(); FRAMES_MAX];
@@ -134,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         }
     }
 
-    /// Header and payload of each frame in one call.
+    /// Writes the headers and payloads of all frames in one call.
     fn poll_write_frames(
         &mut self,
         cx: &mut Context<'_>,
@@ -150,7 +153,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         Pin::new(&mut self.io).poll_write_vectored(cx, &slices[..2 * frames.len()])
     }
 
-    /// That many bytes of the frames have left: how many of them were payload.
+    /// Advances through `frames` by `written` bytes, and returns how many of them were payload.
     fn advance(&mut self, frames: &[DataFrame], mut written: usize) -> usize {
         let mut payload = 0;
         for frame in frames {
@@ -165,13 +168,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         payload
     }
 
-    /// Control frames that wait, and what the carrier holds back.
+    /// Writes pending control frames and flushes the underlying stream.
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_controls(cx))?;
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
-    /// A close frame, unless half a frame has left, and then the end of our direction of the carrier.
+    /// Sends a close frame, unless a frame is partially written, then shuts down the underlying stream's
+    /// write side.
     pub(crate) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_controls(cx))?;
         if !self.is_closing {
@@ -184,7 +188,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         Pin::new(&mut self.io).poll_shutdown(cx)
     }
 
-    /// Writes the control frames that wait. Within a data frame there is no place for them.
+    /// Writes pending control frames, unless a data frame is partially written.
     fn poll_controls(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.is_midway() {
             return Poll::Ready(Ok(()));
@@ -206,8 +210,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     }
 }
 
-/// A frame for each packet at the start of `bytes`: how many. The standard lets several share one (MQTT 5.0 section 6), but
-/// paho's C library leaves what follows the first until the next frame comes.
+/// Creates one frame for each packet at the start of `bytes`, and returns the count. Packets may share a
+/// frame (MQTT 5.0 section 6), but the Paho C library then processes only the first until the next frame
+/// arrives.
 fn split(mut bytes: &[u8], frames: &mut [DataFrame]) -> usize {
     let mut count = 0;
     for frame in frames {

@@ -1,4 +1,4 @@
-//! From HTTP to WebSocket, RFC 6455 section 4.2: what is asked for, and what is answered.
+//! The HTTP upgrade to WebSocket (RFC 6455 section 4.2).
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tungstenite::error::ProtocolError;
@@ -8,32 +8,32 @@ use tungstenite::http::{HeaderName, HeaderValue, StatusCode, header};
 
 use super::WebSocket;
 
-/// Bytes of a request, headers included.
+/// The maximum request size in bytes, including headers.
 const REQUEST_MAX: usize = 8 * 1024;
-/// The largest part of it that is read at a time.
+/// The maximum number of bytes per read.
 const READ_SIZE: usize = 1024;
 const END: &[u8] = b"\r\n\r\n";
-/// MQTT-6.0.0-3; `mqttv3.1` is what clients of MQTT 3.1 ask for.
+/// The accepted subprotocols (MQTT-6.0.0-3). MQTT 3.1 clients request `mqttv3.1`.
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
-/// What a listener asks of who wants a WebSocket.
+/// A listener's requirements for upgrade requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Terms {
-    /// Such as `/mqtt`.
+    /// The request path, such as `/mqtt`.
     pub(crate) path: String,
-    /// The only values of Origin that are let in; none: all are. A client that is no browser has no Origin.
+    /// The allowed Origin values. If empty, all are allowed. Clients other than browsers send no Origin.
     pub(crate) origins: Vec<String>,
 }
 
-/// Why there is no WebSocket.
+/// Why an upgrade failed.
 pub(crate) enum NoWebSocket<S> {
-    /// The client went away.
+    /// The client disconnected.
     Gone,
-    /// It was told; it should be given the time to read that.
+    /// An error response was sent, and the client needs time to read it.
     Told(S),
 }
 
-/// A refusal, as HTTP says it.
+/// An HTTP error response.
 struct Answer {
     status: StatusCode,
     header: &'static str,
@@ -55,7 +55,7 @@ impl Answer {
     }
 }
 
-/// Reads a request and answers it. The caller sets the time limit.
+/// Reads an upgrade request and responds to it. The caller sets the timeout.
 pub(crate) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
     mut io: S,
     terms: &Terms,
@@ -79,7 +79,7 @@ pub(crate) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
     Ok(WebSocket::new(io, packet_size_max))
 }
 
-/// The outer error: the client went away.
+/// Reads a request. The outer error means that the client disconnected.
 async fn read<S: AsyncRead + Unpin>(io: &mut S) -> Result<Result<Request, Answer>, ()> {
     let mut text = Vec::new();
     while !text.ends_with(END) {
@@ -110,7 +110,7 @@ async fn read<S: AsyncRead + Unpin>(io: &mut S) -> Result<Result<Request, Answer
 }
 
 impl Terms {
-    /// The response that makes it a WebSocket, or the one that refuses.
+    /// Validates a request, and returns the upgrade response or an error response.
     fn judge(&self, request: &Request) -> Result<Vec<u8>, Answer> {
         if request.uri().path() != self.path {
             return Err(Answer::new(StatusCode::NOT_FOUND, "MQTT is served at another path\n"));
@@ -145,7 +145,7 @@ impl Terms {
     }
 }
 
-/// The first that the client offers and we know.
+/// Returns the first supported subprotocol that the client offers.
 fn subprotocol(request: &Request) -> Option<&'static str> {
     const NAME: HeaderName = header::SEC_WEBSOCKET_PROTOCOL;
     let offers = request.headers().get_all(NAME).into_iter().filter_map(|offer| offer.to_str().ok());

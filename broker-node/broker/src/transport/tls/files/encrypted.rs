@@ -1,4 +1,4 @@
-//! Opens PEM keys that are encrypted with a passphrase.
+//! Decrypts PEM keys that are protected by a passphrase.
 
 use aes::{Aes128Dec, Aes192Dec, Aes256Dec};
 use cbc::Decryptor;
@@ -13,18 +13,18 @@ use zeroize::Zeroizing;
 use super::{PASSPHRASE_MISSING, PASSPHRASE_WRONG};
 use crate::config::Passphrase;
 
-/// Bytes of the salt, which are the first of the initialization vector.
+/// The salt length in bytes. The salt is the start of the initialization vector.
 const SALT_LEN: usize = 8;
 
-/// Why a key stays closed.
+/// Why a key could not be decrypted.
 enum Failure {
-    /// The passphrase is that of another key.
+    /// The passphrase is wrong.
     Passphrase,
-    /// It is encrypted in a way that is not supported, or damaged.
+    /// The encryption is unsupported, or the key is corrupt.
     Form(String),
 }
 
-/// The key as it stands without encryption, or what is wrong.
+/// Returns the decrypted key, or an error message.
 pub(super) fn open(key: &EncryptedKey, passphrase: Option<&Passphrase>) -> Result<Block, String> {
     let place = &key.place;
     let Some(passphrase) = passphrase else {
@@ -51,7 +51,7 @@ fn pkcs8(der: &[u8], passphrase: &Passphrase) -> Result<SecretDocument, Failure>
     let form = |error: pkcs8::Error| Failure::Form(error.to_string());
     let key = EncryptedPrivateKeyInfoRef::try_from(der).map_err(form)?;
     key.decrypt(passphrase.text()).map_err(|error| match error {
-        // One wrong passphrase in 256 seems to fit, but what comes out is no key.
+        // One wrong passphrase in 256 appears to decrypt, but the result does not parse as a key.
         pkcs8::Error::EncryptedPrivateKey(pkcs5::Error::DecryptFailed) | pkcs8::Error::Asn1(_) => {
             Failure::Passphrase
         }
@@ -90,7 +90,8 @@ fn decrypt<C: BlockCipherDecrypt + KeyInit>(
     SecretDocument::try_from(opened).map_err(|_| Failure::Passphrase)
 }
 
-/// The cipher's key: OpenSSL's `EVP_BytesToKey` with MD5 and one round. That is weak, but such files are made with it.
+/// Derives the cipher key with OpenSSL's `EVP_BytesToKey`, using MD5 and one round. This is weak, but the
+/// file format requires it.
 fn derive(passphrase: &Passphrase, iv: &[u8], length: usize) -> Zeroizing<Vec<u8>> {
     let salt = iv.get(..SALT_LEN).unwrap_or(iv);
     let mut key = Zeroizing::new(Vec::with_capacity(length + Md5::output_size()));

@@ -1,4 +1,4 @@
-//! Server certificates from files, which are read again when they change.
+//! Server certificates from files, which are reloaded when they change.
 
 mod encrypted;
 mod pair;
@@ -17,7 +17,7 @@ use super::ServerCertificate;
 use crate::config::{Config, Passphrase};
 use crate::error::Error;
 
-/// How often the files are looked at.
+/// How often the files are checked for changes.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 const PASSPHRASE_MISSING: &str =
@@ -25,27 +25,28 @@ const PASSPHRASE_MISSING: &str =
 const PASSPHRASE_WRONG: &str =
     "is encrypted, and the passphrase is wrong: correct tls_passphrase_file or tls_passphrase";
 
-/// Which files hold the certificates.
+/// The configured certificate files.
 pub(crate) struct Files {
-    /// At least one.
+    /// Never empty.
     pairs: Vec<Pair>,
     passphrase: Option<Passphrase>,
-    /// As the files were when they were last read.
+    /// The files' stamps when they were last read.
     seen: Vec<Stamp>,
 }
 
-/// What tells whether a file has changed. `None` for what is no file, or a pipe.
+/// The modification time and size, used to detect changes. `None` for anything but a regular file, such as a
+/// pipe.
 type Stamp = Option<(SystemTime, u64)>;
 
 /// The files of one certificate.
 struct Pair {
     certificate: PathBuf,
-    /// `None`: the certificate's file holds the key as well.
+    /// `None` if the certificate file also holds the key.
     key: Option<PathBuf>,
 }
 
 impl Files {
-    /// `None` where the configuration names none.
+    /// Returns `None` if no certificate files are configured.
     pub(crate) fn new(config: &Config) -> Option<Files> {
         let mut keys = config.tls_key.iter().cloned();
         let pair = |certificate: &PathBuf| Pair { certificate: certificate.clone(), key: keys.next() };
@@ -57,14 +58,14 @@ impl Files {
         })
     }
 
-    /// Shows what the files hold. All of them or none: one that cannot be used leaves the old ones in place.
+    /// Loads and installs all certificates. If any is unusable, the old ones all stay in place.
     pub(crate) fn load(&mut self, current: &ServerCertificate) -> Result<(), Error> {
         self.seen = self.stamps();
         show(self.read()?, current);
         Ok(())
     }
 
-    /// Reads the files again when one has changed since they were loaded, and on SIGHUP. Never returns.
+    /// Reloads the files when one changes, and on SIGHUP. Never returns.
     pub(crate) async fn keep(self, current: Arc<ServerCertificate>) {
         let mut hangup = signal(SignalKind::hangup()).ok();
         let mut seen = self.seen.clone();
@@ -77,13 +78,13 @@ impl Files {
             }
             seen = stamps;
             let reader = files.clone();
-            // To open an encrypted file takes long by design.
+            // Decrypting a file is slow by design.
             match spawn_blocking(move || reader.read()).await {
                 Ok(Ok(read)) => {
                     show(read, &current);
                     tracing::info!("server certificates reloaded");
                 }
-                // Perhaps one of two is written and the other is not yet; the old ones serve on.
+                // Only one file of a pair may have been written so far. Keep serving the old certificates.
                 Ok(Err(error)) => tracing::warn!(%error, "server certificates not reloaded"),
                 Err(error) => tracing::error!(%error, "server certificates not reloaded"),
             }
@@ -115,7 +116,7 @@ fn show(read: Vec<CertifiedKey>, current: &ServerCertificate) {
     }
 }
 
-/// True: SIGHUP came. False: it is time to look.
+/// Returns `true` on SIGHUP, or `false` when the next check is due.
 async fn wait(hangup: Option<&mut Signal>) -> bool {
     let Some(hangup) = hangup else {
         tokio::time::sleep(LOOK_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! Reads one certificate and its key, in each form in which people have them.
+//! Reads one certificate and its key, in any of the common formats.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use super::{Pair, encrypted, pkcs12};
 use crate::config::Passphrase;
 use crate::error::Error;
 
-/// Keystores of Java that are not PKCS#12, by their first bytes, and what to do with them.
+/// The magic bytes of Java keystores other than PKCS#12, with instructions for converting them.
 const KEYSTORES: [([u8; 4], &str); 2] = [
     (
         [0xfe, 0xed, 0xfe, 0xed],
@@ -26,12 +26,12 @@ const KEYSTORES: [([u8; 4], &str); 2] = [
 ];
 
 impl Pair {
-    /// Checks that certificate and key belong together.
+    /// Reads the certificate and key, and checks that they match.
     pub(super) fn read(&self, passphrase: Option<&Passphrase>) -> Result<CertifiedKey, Error> {
         let file = Content::read(&self.certificate, passphrase)?;
         let key = || match &self.key {
             None => file.own_key(passphrase),
-            // One file may be named as both.
+            // The same file may be configured for both.
             Some(key) if *key == self.certificate => file.key(passphrase),
             Some(key) => Content::read(key, passphrase)?.key(passphrase),
         };
@@ -46,9 +46,9 @@ impl Pair {
     }
 }
 
-/// What a file holds.
+/// The contents of a file.
 struct Content {
-    /// The file's name, for messages.
+    /// The file name, for error messages.
     what: String,
     form: Form,
 }
@@ -90,7 +90,7 @@ impl Content {
             .expect("a block that is written anew, with the label of a key"))
     }
 
-    /// The key of a file beside which no other is named.
+    /// Returns the key from a certificate file that has no separate key file.
     fn own_key(&self, passphrase: Option<&Passphrase>) -> Result<PrivateKeyDer<'static>, Error> {
         self.key(passphrase).map_err(|error| match error {
             Error::Proto(error) => Error::Incomplete(format!(

@@ -1,4 +1,4 @@
-//! PKCS#12 (RFC 7292): certificates and their key in one file, mostly `.p12` or `.pfx`.
+//! PKCS#12 (RFC 7292): certificates and their key in one file, usually `.p12` or `.pfx`.
 
 use p12_keystore::Certificate;
 pub(super) use p12_keystore::Pkcs12Archive as Archive;
@@ -11,13 +11,14 @@ use super::super::provider;
 use super::{PASSPHRASE_MISSING, PASSPHRASE_WRONG};
 use crate::config::Passphrase;
 
-/// A SEQUENCE that begins with the version, 3. Its length may be indefinite (X.690 section 8.1.3.6).
+/// Detects a SEQUENCE that begins with version 3. Its length may be indefinite (X.690 section 8.1.3.6).
 pub(super) fn is_archive(content: &[u8]) -> bool {
     let [0x30, length @ 0x80..=0x84, rest @ ..] = content else { return false };
     rest.get(usize::from(length - 0x80)..).is_some_and(|inside| inside.starts_with(&[2, 1, 3]))
 }
 
-/// What the file holds, or what is wrong. A file may be made with an empty passphrase, so without one that is tried.
+/// Decrypts and parses an archive, or returns an error message. Without a passphrase, tries the empty one,
+/// which is valid.
 pub(super) fn open(content: &[u8], passphrase: Option<&Passphrase>) -> Result<Archive, String> {
     Archive::from_pkcs12(content, passphrase.map_or("", Passphrase::text)).map_err(|error| {
         if !is_passphrase(&error) {
@@ -33,13 +34,13 @@ pub(super) fn open(content: &[u8], passphrase: Option<&Passphrase>) -> Result<Ar
 fn is_passphrase(error: &Error) -> bool {
     match error {
         Error::MacError(_) | Error::UnpadError => true,
-        // The only one that comes as a text.
+        // This is the only error that is reported as a string.
         Error::Pkcs5Error(problem) => *problem == pkcs5::Error::DecryptFailed.to_string(),
         _ => false,
     }
 }
 
-/// The only private key, or what is wrong.
+/// Returns the archive's only private key, or an error message.
 pub(super) fn key(archive: &Archive) -> Result<PrivateKeyDer<'static>, String> {
     match archive.keys.as_slice() {
         [bag] => Ok(PrivatePkcs8KeyDer::from(bag.key.as_der().to_vec()).into()),
@@ -51,7 +52,8 @@ pub(super) fn key(archive: &Archive) -> Result<PrivateKeyDer<'static>, String> {
     }
 }
 
-/// The certificate of this key and those that lead from it to its root; the file may hold them in any order.
+/// Returns the chain from the key's certificate to its root. The archive may hold the certificates in any
+/// order.
 pub(super) fn chain(archive: &Archive, key: &PrivateKeyDer<'_>) -> Result<Vec<Vec<u8>>, String> {
     let key = provider().key_provider.load_private_key(key.clone_key()).map_err(|error| error.to_string())?;
     let public = key.public_key();

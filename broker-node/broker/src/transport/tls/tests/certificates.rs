@@ -1,4 +1,4 @@
-//! Certificates of all kinds, made in memory.
+//! Test certificates of all kinds, generated in memory.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
@@ -49,7 +49,7 @@ impl Authority {
         Authority { der, issuer: Issuer::new(parameters, key) }
     }
 
-    /// An authority that this one signed, valid until the first of January of that year.
+    /// Returns an authority signed by this one, valid until January 1 of `year`.
     pub(crate) fn below(&self, name: &str, year: i32) -> Authority {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name.push(DnType::CommonName, name);
@@ -60,7 +60,7 @@ impl Authority {
         Authority { der, issuer: Issuer::new(parameters, key) }
     }
 
-    /// As the control plane issues: the subject alternative name says whose it is.
+    /// Issues a leaf as the control plane does, with the owner in the subject alternative name.
     pub(crate) fn issue(&self, uri: &str) -> Leaf {
         self.issue_until(uri, 4000)
     }
@@ -71,14 +71,14 @@ impl Authority {
         self.sign(parameters, uri)
     }
 
-    /// Valid for so long, in whole seconds.
+    /// Issues a leaf that is valid for `life`, in whole seconds.
     pub(crate) fn issue_for(&self, uri: &str, life: std::time::Duration) -> Leaf {
         let mut parameters = CertificateParams::default();
         parameters.not_after = (std::time::SystemTime::now() + life).into();
         self.sign(parameters, uri)
     }
 
-    /// Valid from the first of January of that year.
+    /// Issues a leaf that is valid from January 1 of `year`.
     pub(crate) fn issue_from(&self, uri: &str, year: i32) -> Leaf {
         let mut parameters = CertificateParams::default();
         parameters.not_before = rcgen::date_time_ymd(year, 1, 1);
@@ -117,12 +117,13 @@ pub(crate) fn self_signed_ca() -> Leaf {
     Leaf { der: parameters.self_signed(&key).expect("it is signed").der().to_vec(), key: key.serialize_der() }
 }
 
-/// `openssl x509 -req` without extensions: X.509 v1, which no builder makes any more.
+/// An X.509 v1 certificate, as from `openssl x509 -req` without extensions. No builder generates these any
+/// more.
 pub(crate) fn version_1() -> Leaf {
     version_1_from(b"200101000000Z")
 }
 
-/// The same, valid from then.
+/// Like `version_1`, but valid from `not_before`.
 pub(crate) fn version_1_from(not_before: &[u8]) -> Leaf {
     let key = key();
     // ecdsa-with-SHA256
@@ -158,7 +159,7 @@ pub(crate) fn setting(key: &str, value: &str) -> Change {
     Change::Setting { key: key.to_owned(), value: value.to_owned() }
 }
 
-/// It is suspended.
+/// Returns the change that suspends `leaf`.
 pub(crate) fn denied(leaf: &Leaf) -> Change {
     denied_as(leaf, State::Suspended)
 }

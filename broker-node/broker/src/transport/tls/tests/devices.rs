@@ -1,4 +1,4 @@
-//! Odd, old and broken clients, as `openssl s_client` imitates them.
+//! Unusual, old and broken clients, simulated with `openssl s_client`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,14 +12,14 @@ use tokio::net::TcpListener;
 use super::certificates::{Leaf, self_signed_ca, setting, version_1, view};
 use super::*;
 
-/// What a server says after the handshake.
+/// The text that the server sends after the handshake.
 const GREETING: &str = "welcome";
 
-/// What became of a client.
+/// The outcome of serving a client.
 struct Served {
-    /// Of the handshake, and of the leaf that it showed.
+    /// The handshake kind, and the leaf that the client presented.
     handshake: Result<(HandshakeKind, Option<CertificateDer<'static>>), io::Error>,
-    /// What it printed.
+    /// The client's output.
     output: String,
 }
 
@@ -42,7 +42,7 @@ async fn accept(
     let mut stream = match acceptor.accept(socket).await {
         Ok(stream) => stream,
         Err((error, mut socket)) => {
-            // Its last word is held until then.
+            // The alert is held back until shutdown.
             socket.shutdown().await?;
             return Err(error);
         }
@@ -65,7 +65,7 @@ fn openssl(address: SocketAddr, arguments: &[String]) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// Writes certificate and key of a leaf; the arguments that show them.
+/// Writes a leaf's certificate and key, and returns the arguments that present them.
 fn shown(folder: &Path, leaf: &Leaf) -> Vec<String> {
     let [certificate, key] = ["certificate", "key"].map(|name| folder.join(name).display().to_string());
     std::fs::write(&certificate, &leaf.der).expect("it is written");
@@ -85,7 +85,7 @@ async fn server_names_that_cannot_be_used_are_ignored() {
         for name in
             ["[broker.local]", "broker.local:8883", "b\u{fc}ro-pc", "192.0.2.1:8883", "a b", "good.example"]
         {
-            // The second of these lists has no share of a curve that is served: the client is asked to say hello again.
+            // The second list has no key share for a supported curve, which triggers a `HelloRetryRequest`.
             for curves in ["X25519:P-256", "P-521:P-256"] {
                 let mut arguments = vec!["-servername", name, version, "-curves", curves];
                 arguments.extend(certificate.iter().map(String::as_str));

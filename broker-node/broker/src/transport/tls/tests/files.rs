@@ -34,7 +34,7 @@ fn passphrase(text: &str) -> Option<Passphrase> {
     Some(Passphrase::new(text).expect("it is not empty"))
 }
 
-/// Writes a pair of files of that number; the leaf.
+/// Writes the certificate and key files with this number, and returns the leaf.
 fn write(folder: &Path, number: usize, name: &str) -> CertificateDer<'static> {
     let (certificate, key) = made(&[name]);
     let [leaf, secret] = pair(folder, number);
@@ -47,7 +47,7 @@ fn pair(folder: &Path, number: usize) -> [PathBuf; 2] {
     ["certificate", "key"].map(|kind| folder.join(format!("{kind}-{number}.pem")))
 }
 
-/// Waits until the client that asks for this name is shown another certificate.
+/// Waits until a client that requests `name` is presented with `leaf`.
 async fn until_shown(side: &Side, name: &str, leaf: &CertificateDer<'_>) {
     let start = Instant::now();
     while shown(side, Some(name)) != *leaf {
@@ -56,7 +56,8 @@ async fn until_shown(side: &Side, name: &str, leaf: &CertificateDer<'_>) {
     }
 }
 
-/// Runs a program in a folder, with the passphrase in its environment; false: it is not installed.
+/// Runs a program in a directory, with the passphrase in its environment. Returns `false` if it is not
+/// installed.
 fn run(folder: &Path, program: &str, arguments: &str) -> bool {
     let mut command = Command::new(program);
     command.args(arguments.split(' ')).current_dir(folder).env("PASSPHRASE", PASSPHRASE);
@@ -72,7 +73,7 @@ fn openssl(folder: &Path, arguments: &str) {
     assert!(run(folder, "openssl", arguments), "openssl is not installed");
 }
 
-/// A folder with `leaf.pem`, its `key.pem` and `issuers.pem`, the root first; the chain, leaf first.
+/// Returns a directory with `leaf.pem`, `key.pem` and `issuers.pem` (root first), and the chain (leaf first).
 fn chain() -> (tempfile::TempDir, Vec<CertificateDer<'static>>) {
     let folder = tempfile::tempdir().expect("a folder");
     let root = Authority::new("root");
@@ -99,12 +100,12 @@ async fn each_pair_of_files_is_read_again_when_it_changes() {
     let mut both = files(&certificates, &keys, None);
     both.load(&side.certificate).expect("they fit");
     assert_eq!(shown(&side, Some("one.example")), first);
-    // A change before the node has joined counts too.
+    // A change made before the node has joined is picked up too.
     let renewed = write(folder.path(), 1, "two.example");
     let keeper = tokio::spawn(both.keep(side.certificate.clone()));
     until_shown(&side, "two.example", &renewed).await;
     keeper.abort();
-    // A key that is another's: nothing is replaced, the pair that would fit neither.
+    // With one mismatched key, nothing is replaced, not even the valid pair.
     std::fs::copy(&keys[0], &keys[1]).expect("it is copied");
     write(folder.path(), 0, "one.example");
     let mut both = files(&certificates, &keys, None);
@@ -137,7 +138,7 @@ fn files_are_the_same_in_each_form_in_which_they_are_saved() {
     }
 }
 
-/// How PKCS#12 files are made of the files of [`chain`], with OpenSSL.
+/// OpenSSL options for building PKCS#12 files from the files of [`chain`].
 const PKCS12: [&str; 5] = [
     "",
     " -legacy",
@@ -178,7 +179,7 @@ fn pkcs12_holds_chain_and_key() {
     files(&[file], &[], None).load(&side.certificate).expect("an empty passphrase need not be given");
 }
 
-/// How keys with a passphrase are made with OpenSSL.
+/// OpenSSL commands that encrypt a key with a passphrase.
 const ENCRYPTED: [&str; 9] = [
     "pkcs8 -topk8 -in key.pem",
     "pkcs8 -topk8 -in key.pem -v2 des3",
@@ -206,7 +207,7 @@ fn keys_with_a_passphrase_are_opened() {
         for part in ["server.key: line 1: ", "passphrase is missing", "tls_passphrase_file", "openssl pkey"] {
             assert!(missing.contains(part), "{how}: {missing}");
         }
-        // Some of many wrong ones seem to fit a cipher without a checksum.
+        // With a cipher that has no checksum, a few of many wrong passphrases appear to decrypt.
         for number in 0..if how.starts_with("ec") { 600 } else { 1 } {
             let wrong = read(passphrase(&format!("wrong {number}"))).expect_err("another's").to_string();
             assert!(

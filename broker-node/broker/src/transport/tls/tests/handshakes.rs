@@ -113,7 +113,7 @@ fn an_authority_vouches_for_its_own_tenant_and_only_if_it_is_ours() {
     assert!(matches!(side.trust.identify(&ours.chain()[0], now), Ok(Identity::Unknown { .. })));
 }
 
-/// Whatever is sent beside a leaf, and whether it is remembered.
+/// This holds whichever intermediates are sent, and whether or not the leaf is cached.
 #[test]
 fn a_leaf_below_another_authority_is_always_looked_up() {
     let factory = Authority::new("factory");
@@ -148,7 +148,7 @@ fn a_certificate_that_is_not_valid_yet_is_refused_whatever_its_kind() {
     let side = Side::new(view([authority.change("devices", State::Active, true)]));
     let stranger = Authority::new("stranger").issue_from(DEVICE, 3000);
     for leaf in [authority.issue_from(DEVICE, 3000), stranger, version_1_from(b"480101000000Z")] {
-        // The second time it is remembered.
+        // The second time, the leaf is cached.
         for version in VERSIONS.into_iter().chain(VERSIONS) {
             let Failed { server, client } = *refusal(&side, Some(&leaf), version);
             assert_eq!(server, Error::InvalidCertificate(CertificateError::NotValidYet));
@@ -176,7 +176,7 @@ fn records_are_as_small_as_devices_need_them() {
         let (mut rest, mut records) = (&wire[..], 0);
         while let [_, _, _, high, low, more @ ..] = rest {
             let size = usize::from(u16::from_be_bytes([*high, *low]));
-            // A nonce, a type and an authentication tag go with the content.
+            // The record also holds a nonce, a content type and an authentication tag.
             assert!(size <= 512 + 8 + 1 + 16, "{size}");
             (rest, records) = (&more[size..], records + 1);
         }
@@ -192,7 +192,7 @@ fn an_expired_certificate_gets_its_own_alert() {
     let Failed { server, client } = *refusal(&side, Some(&leaf), &TLS13);
     assert_eq!(server, Error::InvalidCertificate(CertificateError::Expired));
     assert_eq!(client, alert(AlertDescription::CertificateExpired));
-    // Also when it was verified before it expired: then the verdict says so.
+    // If the leaf was verified before it expired, the verdict reports the expiry.
     let leaf = authority.issue_until(DEVICE, 2030);
     side.trust.identify(&leaf.chain()[0], clock::now().millis()).expect("it is valid");
     let identity = side.trust.identify(&leaf.chain()[0], Millis(u64::MAX)).expect("it is remembered");

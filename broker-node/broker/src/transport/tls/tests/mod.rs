@@ -60,12 +60,12 @@ impl Side {
     }
 }
 
-/// A client that trusts any server, as this is not about servers.
+/// Returns a client that trusts any server, since these tests are not about server verification.
 pub(crate) fn client(leaf: Option<&Leaf>, version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
     counting_client(leaf, version).0
 }
 
-/// With the number of full handshakes: a resumed one shows no server certificate.
+/// Like `client`, but also counts full handshakes. A resumed handshake presents no server certificate.
 pub(crate) fn counting_client(
     leaf: Option<&Leaf>,
     version: &'static SupportedProtocolVersion,
@@ -84,7 +84,8 @@ pub(crate) fn counting_client(
     (Arc::new(config), full)
 }
 
-/// Shows a chain and signs with a key, without looking whether they fit, or whether the certificate is to rustls's taste.
+/// Presents a chain and signs with a key, without checking that they match or that rustls accepts the
+/// certificate.
 pub(crate) fn resolver(chain: Vec<CertificateDer<'static>>, key: &Leaf) -> Arc<SingleCertAndKey> {
     let key = provider().key_provider.load_private_key(key.key()).expect("a key");
     Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)))
@@ -97,14 +98,14 @@ pub(crate) struct Failed {
     pub(crate) client: Option<Error>,
 }
 
-/// A handshake in memory: the server's end.
+/// Runs a handshake in memory, and returns the server side.
 pub(crate) fn connect(side: &Side, client: &Arc<ClientConfig>) -> Result<ServerConnection, Box<Failed>> {
     let name = ServerName::try_from("localhost").expect("a name");
     let client = ClientConnection::new(client.clone(), name).expect("a client");
     shake(side, client).map(|(server, _)| server)
 }
 
-/// A handshake of this client: both ends.
+/// Runs a handshake with this client, and returns both sides.
 pub(crate) fn shake(
     side: &Side,
     mut client: ClientConnection,

@@ -28,15 +28,15 @@ fn a_session_resumes_at_another_node_with_the_same_keys() {
         set_keys(&two, &[1]);
         assert_eq!(kind(&one, &client), HandshakeKind::Full);
         assert_eq!(kind(&two, &client), HandshakeKind::Resumed);
-        // Rotated: the older key still opens, and new tickets are under the new one.
+        // After a rotation, the old key still decrypts, and new tickets use the new key.
         set_keys(&one, &[2, 1]);
         assert_eq!(kind(&one, &client), HandshakeKind::Resumed);
         set_keys(&two, &[2]);
         assert_eq!(kind(&two, &client), HandshakeKind::Resumed);
-        // Dropped: full again.
+        // Once the key is dropped, a full handshake is needed.
         set_keys(&one, &[3]);
         assert_ne!(kind(&one, &client), HandshakeKind::Resumed);
-        // None: no tickets at all.
+        // Without keys, no tickets are issued.
         set_keys(&one, &[]);
         assert_ne!(kind(&one, &client), HandshakeKind::Resumed);
         assert_ne!(kind(&one, &client), HandshakeKind::Resumed);
@@ -53,7 +53,7 @@ fn the_verdict_after_a_resumed_handshake_is_that_of_now() {
         let client = client(Some(&leaf), version);
         connect(&side, &client).expect("it is accepted");
         side.publish(view([authority.change("devices", State::Active, true), denied(&leaf)]));
-        // TLS itself lets it in: nobody asks the verifier.
+        // TLS itself accepts the client, because resumption skips the verifier.
         let connection = connect(&side, &client).expect("a ticket resumes");
         assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Resumed));
         let chain = connection.peer_certificates().expect("the ticket brings the chain back");

@@ -1,12 +1,12 @@
-//! What the manual tells of TLS is what is served.
+//! Checks that the TLS parameters in the manual match those that are served.
 
 use super::certificates::{setting, view};
 use super::*;
 
-/// Older ones are refused: see `devices`.
+/// Older versions are rejected: see `devices`.
 const VERSIONS: [&str; 2] = ["TLSv1_3", "TLSv1_2"];
 
-/// In the order of preference, by the names that IANA gave them.
+/// The IANA names, in order of preference.
 const CIPHER_SUITES: [&str; 9] = [
     "TLS_AES_128_GCM_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
@@ -21,7 +21,7 @@ const CIPHER_SUITES: [&str; 9] = [
 
 const CURVES: [&str; 4] = ["X25519MLKEM768", "X25519", "secp256r1", "secp384r1"];
 
-/// With which clients prove that they hold the key of their certificate.
+/// The signature schemes with which clients prove possession of their certificate's key.
 const SIGNATURES: [&str; 13] = [
     "ECDSA_NISTP384_SHA384",
     "ECDSA_NISTP256_SHA256",

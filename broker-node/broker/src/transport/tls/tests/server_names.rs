@@ -1,4 +1,4 @@
-//! Which certificate is shown, and which protocols are spoken.
+//! Server certificate selection and protocol negotiation.
 
 use rcgen::CertificateParams;
 use rustls::AlertDescription;
@@ -7,7 +7,7 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use super::certificates::{key, setting, view};
 use super::*;
 
-/// Of a server with these names.
+/// Generates a server certificate and key for these names.
 pub(super) fn made(names: &[&str]) -> (rcgen::Certificate, rcgen::KeyPair) {
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
     let key = key();
@@ -20,7 +20,7 @@ pub(super) fn certified(names: &[&str]) -> CertifiedKey {
     CertifiedKey::from_der(vec![certificate.der().clone()], key, &provider()).expect("they fit")
 }
 
-/// What a client that asks for this name is shown.
+/// Returns the certificate presented to a client that requests this name.
 pub(super) fn shown(side: &Side, name: Option<&str>) -> CertificateDer<'static> {
     shown_chain(side, name).swap_remove(0)
 }

@@ -6,7 +6,7 @@ use super::super::frames::{Fault, Reader};
 
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
 
-/// As a client sends it.
+/// Encodes a frame with a mask, as a client does.
 fn bytes(mut frame: Frame) -> Vec<u8> {
     frame.header_mut().mask = Some(MASK);
     let mut bytes = Vec::new();
@@ -22,7 +22,7 @@ fn close(code: u16, reason: &str) -> Vec<u8> {
     bytes(Frame::close(Some(CloseFrame { code: CloseCode::from(code), reason: reason.into() })))
 }
 
-/// Feeds it in pieces of that size: the payload.
+/// Feeds `bytes` in chunks of `size`, and returns the payload.
 fn read(reader: &mut Reader, bytes: &[u8], size: usize) -> Result<Vec<u8>, Fault> {
     let mut payload = Vec::new();
     for piece in bytes.chunks(size) {
@@ -80,9 +80,9 @@ fn each_fault_has_its_code() {
         // Opcodes 3 and 11 are reserved.
         (changed(good.clone(), 0, 0x01), Fault::Protocol, 1002),
         (changed(good.clone(), 0, 0x09), Fault::Protocol, 1002),
-        // A length of 1 in 16 bits.
+        // A length of 1, encoded in 16 bits.
         ([&[0x82, 0xfe, 0, 1][..], &MASK, b"x"].concat(), Fault::Protocol, 1002),
-        // A ping that is cut into frames, and one of 126 bytes.
+        // A fragmented ping, and a ping of 126 bytes.
         (changed(bytes(Frame::ping(&b"x"[..])), 0, 0x80), Fault::Protocol, 1002),
         ([&[0x89, 0xfe, 0, 126][..], &MASK].concat(), Fault::Protocol, 1002),
         (data(Data::Continue, true, b"x"), Fault::Protocol, 1002),
@@ -90,7 +90,7 @@ fn each_fault_has_its_code() {
         (bytes(Frame::from_close_payload(&[3])), Fault::Protocol, 1002),
         (close(1005, ""), Fault::Protocol, 1002),
         (bytes(Frame::from_close_payload(&[3, 232, 0xff])), Fault::NotUtf8, 1007),
-        // 65536 bytes are announced, none has come.
+        // The header announces 65536 bytes, and none has arrived.
         (large, Fault::TooLarge, 1009),
         (
             [data(Data::Binary, false, &[0; 60]), data(Data::Continue, true, &[0; 41])].concat(),

@@ -20,7 +20,7 @@ fn request(line: &str, headers: &[(&str, &str)]) -> String {
     format!("{line}\r\n{headers}\r\n")
 }
 
-/// The good headers, with this one in the place of its like, or left out where its value is empty.
+/// Builds a valid request with one header replaced, or omitted if `value` is empty.
 fn with(name: &str, value: &str) -> String {
     let mut headers: Vec<_> = GOOD.into_iter().filter(|(known, _)| *known != name).collect();
     if !value.is_empty() {
@@ -29,7 +29,7 @@ fn with(name: &str, value: &str) -> String {
     request("GET /mqtt HTTP/1.1", &headers)
 }
 
-/// What is answered, and whether it became a WebSocket.
+/// Returns the response, and whether the upgrade succeeded.
 async fn answer(terms: &Terms, request: &str) -> (String, bool) {
     let (mut client, server) = duplex(64 * 1024);
     client.write_all(request.as_bytes()).await.expect("it fits");

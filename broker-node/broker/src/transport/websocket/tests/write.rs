@@ -8,7 +8,7 @@ use tungstenite::protocol::frame::coding::{Data, OpCode};
 
 use super::super::{FRAMES_MAX, WebSocket};
 
-/// So many packets, of all sizes that have a header of their own.
+/// Encodes `count` packets, with sizes that cover every frame header form.
 fn packets(count: usize) -> Vec<u8> {
     let mut bytes = bytes::BytesMut::new();
     for size in [0, 1, 100, 125, 126, 300, 70_000].into_iter().cycle().take(count) {
@@ -26,7 +26,7 @@ fn packets(count: usize) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// Writes `bytes` as the connection does, through a carrier that takes `room` at a time: the payloads of the frames.
+/// Writes `bytes` as a connection does, through a pipe of capacity `room`, and returns the frame payloads.
 async fn frames(bytes: &[u8], room: usize) -> Vec<Vec<u8>> {
     let (io, peer) = duplex(room);
     let mut socket = WebSocket::new(io, PACKET_SIZE_MAX);
