@@ -125,9 +125,14 @@ fn other_columns_are_ignored() {
 #[test]
 fn a_flag_is_needed_only_for_an_ambiguous_first_row() {
     let with = |has_header| Options { has_header: Some(has_header), ..Options::default() };
-    for first in
-        ["admin,password", "Standort,Passwort", "Login,Geheimwort", "gateway,secret", "Column1,Column2"]
-    {
+    for first in [
+        "admin,password",
+        "Standort,Passwort",
+        "Login,Geheimwort",
+        "gateway,secret",
+        "Column1,Column2",
+        "Unit,Code",
+    ] {
         let text = format!("{first}\na,1\n");
         assert!(read(&text).expect_err(first).ends_with("give --header or --no-header"), "{first}");
         assert_eq!(read_with(&text, &with(true)).expect(first), ["a 1 a"]);

@@ -161,7 +161,13 @@ fn reading(fields: &[Cow<'_, str>], titles: &[Title], separator: char) -> Readin
     let has_title = has(Title::Password) || has(Title::Hash) || (has_identity && has_password);
     // mosquitto's format has no header, so `user:pencil` is a login.
     let begins_with_title = separator != ':' && first.is_identity() && *first != Title::Identifier;
-    if has_title || begins_with_title { Reading::Ambiguous } else { Reading::Login }
+    // As in `Unit,Code`. Few passwords are a capitalized word.
+    let is_capitalized = |field: &str| {
+        let mut letters = field.trim().chars();
+        letters.next().is_some_and(char::is_uppercase) && !letters.any(char::is_uppercase)
+    };
+    let are_titles = separator != ':' && is_capitalized(first_field) && is_capitalized(second_field);
+    if has_title || begins_with_title || are_titles { Reading::Ambiguous } else { Reading::Login }
 }
 
 /// Titles have no digits and few symbols; most usernames and passwords have some.
