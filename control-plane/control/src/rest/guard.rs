@@ -11,9 +11,10 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::extract::{FromRequest as _, FromRequestParts, MatchedPath, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use revoq_proto::TENANT_SCOPE;
 use serde::de::IgnoredAny;
 use utoipa::IntoParams;
 use utoipa::openapi::path::{Operation, PathItem};
@@ -25,6 +26,7 @@ use super::{Problem, Rest};
 const DRY_RUN: &str = "dry_run";
 const DRY_RUN_SPELLINGS: [&str; 3] = [DRY_RUN, "dry-run", "dryRun"];
 const TENANT: &str = "tenant";
+const PREFER: &str = "prefer";
 
 /// Whether the caller asked for a dry run. A handler that extracts this must also list it in its `params`.
 #[derive(Clone, Copy, IntoParams)]
@@ -77,6 +79,12 @@ pub(super) async fn check(
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
+    if request.headers().contains_key(TENANT_SCOPE) {
+        return Err(Problem::wrong(
+            TENANT_SCOPE,
+            "this is gRPC metadata; add `tenant=NAME` to the query string",
+        ));
+    }
     if request.method().is_safe() {
         return Ok(next.run(request).await);
     }
@@ -115,6 +123,13 @@ fn parse_query(query: &str) -> Result<bool, Problem> {
             return Err(Problem::wrong(&name, "nothing changed; the parameter is spelled `dry_run`"));
         } else if name != TENANT && resembles_tenant(&name) {
             return Err(Problem::wrong(&name, "nothing changed; the parameter is spelled `tenant`"));
+        } else if value
+            .split(';')
+            .skip(1)
+            .filter_map(|rest| rest.split_once('='))
+            .any(|(name, _)| is_guarded(name))
+        {
+            return Err(Problem::wrong(&name, "nothing changed; separate parameters with `&`, not `;`"));
         }
     }
     Ok(dry_run.unwrap_or_default())
@@ -130,7 +145,10 @@ fn boolean(value: &str) -> Option<bool> {
 }
 
 fn dry_run_header(headers: &HeaderMap) -> Option<&str> {
-    headers.keys().map(HeaderName::as_str).find(|name| resembles_dry_run(name))
+    let is_preferred =
+        |value: &HeaderValue| value.to_str().is_ok_and(|value| letters(value).contains("dryrun"));
+    let preference = headers.get_all(PREFER).iter().any(is_preferred).then_some(PREFER);
+    headers.keys().map(HeaderName::as_str).find(|name| resembles_dry_run(name)).or(preference)
 }
 
 /// A dry-run flag in a JSON object or a form. Not every handler reads the body or rejects unknown fields.
@@ -142,6 +160,10 @@ fn dry_run_field(body: &[u8]) -> Option<String> {
     let is_name = |name: &str| name.chars().all(|c| c.is_ascii_alphabetic() || "-_".contains(c));
     let mut names = form_urlencoded::parse(body).map(|(name, _)| name);
     names.find(|name| is_name(name) && resembles_dry_run(name)).map(Cow::into_owned)
+}
+
+fn is_guarded(name: &str) -> bool {
+    resembles_dry_run(name) || resembles_tenant(name)
 }
 
 fn resembles_dry_run(name: &str) -> bool {
@@ -187,7 +209,8 @@ mod tests {
 
     #[test]
     fn unclear_values_and_misspellings_are_refused() {
-        let values = "dry_run dry_run= dry-run=maybe dry_run=true&dry_run=false dryRun=false&dry-run=true";
+        let values = "dry_run dry_run= dry-run=maybe dry_run=true&dry_run=false dryRun=false&dry-run=true \
+                      x=1;dry_run=true x=1;tenant=acme";
         let dry_runs = "dryrun DRY_RUN DryRun dry+run dry.run dry_rum dyr_run dry_runs dry is_dry_run dry_run[] \
                         ?dry_run amp;dry_run --dry-run";
         let tenants = "Tenant TENANT tenants tennant tenent tennent teanant tenat tenant_id tenantName x-tenant \

@@ -54,7 +54,9 @@ async fn a_dry_run_of_a_setting_validates_the_value_and_keeps_the_old_one() -> R
     }
     let (code, problem) = program.ask(0, "PUT", &dry_run, value("soon")).await?;
     ensure!(code == 400 && problem["field"] == "setting lease", "{problem}");
-    for (option, flag, expected) in [("-d", "dry_run=true", 422), ("-H", "X-Dry-Run: true", 400)] {
+    for (option, flag, expected) in
+        [("-d", "dry_run=true", 422), ("-H", "X-Dry-Run: true", 400), ("-H", "Prefer: dry-run", 400)]
+    {
         let (code, problem) = answer(program.curl(0, path)?.args(["-X", "DELETE", option, flag])).await?;
         ensure!(code == expected, "{flag}: {problem}");
     }
