@@ -58,7 +58,7 @@ impl Follower {
         (follower, receiver)
     }
 
-    /// Until nobody takes the updates. `check` is asked each second whether they may still be given.
+    /// Runs until the receiver is dropped, or `check` fails. It is called before each batch and every second.
     pub(crate) async fn run(
         mut self,
         plane: Arc<Plane>,
@@ -75,22 +75,23 @@ impl Follower {
             }
         });
         let mut looks = std::pin::pin!(looks);
-        loop {
-            tokio::select! {
-                Some(tapped) = tapped.recv() => self.take(Instant::now(), tapped),
-                Some(serving) = looks.next() => self.look(Instant::now(), serving),
-                _ = seconds.tick() => {
-                    if let Err(status) = check() {
-                        // Nothing more is copied, also if nobody takes this.
-                        drop(tapped);
-                        let _ = self.updates.send(Err(status)).await;
-                        return;
-                    }
-                    self.begin_second(Instant::now());
+        let status = loop {
+            let checked = tokio::select! {
+                Some(tapped) = tapped.recv() => check().map(|()| self.take(Instant::now(), tapped)),
+                Some(serving) = looks.next() => {
+                    self.look(Instant::now(), serving);
+                    Ok(())
                 }
+                _ = seconds.tick() => check().map(|()| self.begin_second(Instant::now())),
                 () = self.updates.closed() => return,
+            };
+            if let Err(status) = checked {
+                break status;
             }
-        }
+        };
+        // Nothing more is copied, even if nobody receives this.
+        drop(tapped);
+        let _ = self.updates.send(Err(status)).await;
     }
 
     fn take(&mut self, now: Instant, PeerTapped { node, tapped }: PeerTapped) {
