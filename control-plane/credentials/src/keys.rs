@@ -16,6 +16,7 @@
 //! | `ct` | SHA-256 of the issuer's text in normal form, serial, id | – |
 //! | `cr` | id | [`Registration`](crate::Registration) |
 //! | `ck` | SHA-256 of the issuer's DER of a certificate that came with a registered one, id | – |
+//! | `cs` | SHA-256 of the subject's DER of such a certificate, SHA-256 of tenant and certificate, id | – |
 //! | `cb` | tenant, authority, id | –; registered certificates that are linked to the authority |
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `cu` | tenant, id | –; certificates that were restored without their DER |
@@ -72,6 +73,7 @@ use crate::names::{
     Username,
 };
 use crate::policy::{Attachment, TopicMap};
+use crate::x509::Outline;
 use revoq_rows::ReadError;
 
 /// A key under construction.
@@ -188,6 +190,17 @@ pub(crate) fn registration(id: &CertificateId) -> Vec<u8> {
 /// Registered certificates that came with one of this issuer (DER); the id follows.
 pub(crate) fn companion_issuer(issuer: &[u8]) -> Vec<u8> {
     Key::of(b"ck").bytes(&Sha256::digest(issuer)).end()
+}
+
+/// Intermediates with a subject, given as the SHA-256 of its DER.
+pub(crate) fn intermediates(subject: &Fingerprint) -> Vec<u8> {
+    Key::of(b"cs").bytes(&subject.0).end()
+}
+
+/// A tenant's certificates that came with this DER intermediate; the id follows. `None` if it is malformed.
+pub(crate) fn intermediate(tenant: &TenantName, der: &[u8]) -> Option<Vec<u8>> {
+    let digest = Sha256::new().chain_update(tenant.as_str()).chain_update([0]).chain_update(der).finalize();
+    Some(Key(intermediates(&Outline::of(der)?.subject)).bytes(&digest).end())
 }
 
 /// Registered certificates that are linked to an authority; the id follows.

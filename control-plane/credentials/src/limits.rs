@@ -82,6 +82,8 @@ pub const DISTINGUISHED_NAME_BYTES_MAX: usize = 4_096;
 pub const SEALED_BYTES_MAX: usize = 65_536;
 /// Certificates that may be given with a leaf that is registered.
 pub const COMPANIONS_MAX: usize = count!(8, model: 2);
+/// Intermediates that a registration examines because other certificates were registered with them.
+pub const KNOWN_INTERMEDIATES_MAX: usize = count!(256, model: 12);
 /// Certificates in one command that links them to an authority.
 pub const LINK_MAX: usize = count!(10_000, model: 2);
 /// Linked certificates that an authority can deny while [`Feature::DurableRevocation`](crate::Feature) is not in use. They

@@ -103,8 +103,8 @@ pub struct Authority {
     /// Of an external one: what becomes of its certificates that are not registered. `None`: they are refused.
     #[n(9)]
     pub first_use: Option<FirstUse>,
-    /// The revision of its last change of state, if [`Feature::DurableRevocation`](crate::Feature) was in use then. A
-    /// deleted authority denies only the certificates that were registered before.
+    /// The revision that added it or last changed its state, if [`Feature::DurableRevocation`](crate::Feature) was in use
+    /// then. A deleted authority denies only the certificates that were registered before.
     #[n(10)]
     pub changed: Option<Revision>,
 }

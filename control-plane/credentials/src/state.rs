@@ -245,6 +245,16 @@ impl Status {
         }
     }
 
+    /// The status of something revoked that is revoked again, for compromise. No other reason replaces the first.
+    #[must_use]
+    pub fn escalate(self, transition: Transition) -> Option<Status> {
+        use RevocationReason::{CaCompromise, KeyCompromise};
+        let Transition::Revoke(reason @ (KeyCompromise | CaCompromise)) = transition else { return None };
+        let is_raised =
+            self.state == State::Revoked && self.reason != Some(KeyCompromise) && self.reason != Some(reason);
+        is_raised.then_some(Status { reason: Some(reason), ..self })
+    }
+
     /// The status after a successful authentication, where that changes it. A report of use may arrive after
     /// the suspension; it then changes what a reactivation goes back to.
     #[must_use]

@@ -106,3 +106,67 @@ async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<(
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_a_revoked_authority_does_not_admit_new_certificates() -> Result<()> {
+    let lab = Lab::start(1, 1).await?;
+    let root = ExternalAuthority::root("Root")?;
+    let line = root.intermediate("Line")?;
+    trust(&lab, "root", &root, " --registration on-first-use").await?;
+    trust(&lab, "line", &line, "").await?;
+    succeed(&lab, "authority revoke line --yes").await?;
+    succeed(&lab, "authority delete line --yes --wait").await?;
+
+    let leaf = with_issuer(line.leaf("pump", 1)?, &line);
+    ensure!(is_rejected(&lab, &leaf).await?);
+    write(&lab, "pump", &[&leaf.chain[0]])?;
+    let by_hand = run(&lab, "certificate register pump pump.pem").await?;
+    ensure!(by_hand.code == 4 && by_hand.err.contains("revoked and then deleted"), "{by_hand:?}");
+
+    let again = trust(&lab, "again", &line, "").await?;
+    ensure!(again.err.contains("accepted again"), "{again:?}");
+    succeed(&lab, "certificate register pump pump.pem").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_missing_intermediate_is_taken_from_other_registrations_or_reported() -> Result<()> {
+    let lab = Lab::start(1, 1).await?;
+    let root = ExternalAuthority::root("Root")?;
+    let line = root.intermediate("Line")?;
+    let [before, whole, after] = [line.leaf("before", 1)?, line.leaf("whole", 2)?, line.leaf("after", 3)?];
+    trust(&lab, "root", &root, "").await?;
+    register(&lab, "before", &[&before.chain[0]]).await?;
+    register(&lab, "whole", &[&whole.chain[0], &line.chain[0]]).await?;
+    register(&lab, "after", &[&after.chain[0]]).await?;
+    let (reported, cut) = (session(&lab, &before).await?, session(&lab, &after).await?);
+
+    let done = succeed(&lab, "authority revoke root --yes --wait").await?;
+    cut.ended().await?;
+    ensure!(done.err.contains("unknown issuer") && done.err.contains("`CN=Line`"), "{done:?}");
+    trust(&lab, "line", &line, "").await?;
+    reported.ended().await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewed_authority_does_not_undo_the_revocation_of_its_predecessor() -> Result<()> {
+    let lab = Lab::start(1, 0).await?;
+    let key = rcgen::KeyPair::generate()?;
+    for (name, serial) in [("old", 1), ("new", 2)] {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.serial_number = Some(rcgen::SerialNumber::from(serial));
+        write(&lab, name, &[params.self_signed(&key)?.der()])?;
+        succeed(&lab, &format!("authority trust {name} --certificate {name}.pem")).await?;
+    }
+    succeed(&lab, "authority revoke old --reason key-compromise --yes").await?;
+    let refused = run(&lab, "authority delete old --yes").await?;
+    ensure!(refused.code == 4 && refused.err.contains("undo the revocation"), "{refused:?}");
+    succeed(&lab, "authority delete new --yes").await?;
+    succeed(&lab, "authority delete old --yes").await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}

@@ -1,6 +1,7 @@
 //! Revocations of external authorities survive a restore, from today's audit log and from a released one.
 
 use anyhow::{Context, Result, ensure};
+use revoq_credentials::Fingerprint;
 use revoq_tests::external::ExternalAuthority;
 use revoq_tests::process::{Done, binary};
 use revoq_tests::released::{Released, SECOND};
@@ -117,8 +118,9 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()>
     let suspended = succeed(&fleet, "authority suspend other --wait").await?;
     ensure!(suspended.err.contains("later") && is_rejected(&fleet, &later).await?, "{suspended:?}");
     ensure!(fleet.status(0).await?.warnings.iter().any(|warning| warning.contains("default/later")));
+    succeed(&fleet, &format!("certificate reactivate {} --wait", Fingerprint::of(&later.chain[0]))).await?;
+    ensure!(is_rejected(&fleet, &later).await?, "its path is still unknown");
     register(&fleet, "later", &[&later.chain[0]]).await?;
-    succeed(&fleet, "certificate reactivate --issuer CN=Later --serial 0x01 --wait").await?;
     succeed(&fleet, "authority revoke other --yes --wait").await?;
     ensure!(!is_rejected(&fleet, &later).await?);
     Ok(())

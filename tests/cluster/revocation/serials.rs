@@ -77,3 +77,19 @@ async fn a_compromised_key_is_not_signed_or_registered_again_in_its_tenant() -> 
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reason_of_a_revocation_can_be_raised_to_compromise() -> Result<()> {
+    let lab = Lab::start(1, 0).await?;
+    let request = CertificateParams::default().serialize_request(&KeyPair::generate()?)?;
+    std::fs::write(lab.folder().join("pump.csr"), request.pem()?)?;
+    succeed(&lab, "certificate sign pump --csr pump.csr").await?;
+    succeed(&lab, "certificate revoke --device pump --yes").await?;
+    let compromise = "certificate revoke --device pump --reason key-compromise --yes";
+    succeed(&lab, compromise).await?;
+    ensure!(run(&lab, compromise).await?.code == 4, "the second time, it is a repeat");
+    let refused = run(&lab, "certificate sign valve --csr pump.csr").await?;
+    ensure!(refused.code == 4 && refused.err.contains("generate a new key pair"), "{refused:?}");
+    lab.cluster.shutdown().await;
+    Ok(())
+}

@@ -36,6 +36,12 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
     is_forbidden(&lab, "certificate register pump pump.pem").await?;
     // Omitting the intermediate does not help, once a device has presented it.
     drop(session(&lab, &with_issuer(line.leaf("first", 2)?, &line)).await?);
+    // Nor does hiding it among intermediates of the same name.
+    for number in 0..10 {
+        let namesake = ExternalAuthority::root("Root of A")?.intermediate("Line of B")?;
+        write(&lab, "decoy", &[&namesake.leaf("decoy", 1)?.chain[0], &namesake.chain[0]])?;
+        succeed(&lab, &format!("--context a.toml certificate register decoy-{number} decoy.pem")).await?;
+    }
     write(&lab, "valve", &[&below.chain[0]])?;
     is_forbidden(&lab, "certificate register valve valve.pem").await?;
     // Revoking the twin of a certificate would cut the original.

@@ -144,3 +144,25 @@ async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_intermediate_that_the_release_deleted_keeps_denying() -> Result<()> {
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let fleet = start(&released, 1).await?;
+    let root = ExternalAuthority::root("Root")?;
+    let line = root.intermediate("Line")?;
+    let pump = line.leaf("pump", 1)?;
+    trust(&fleet, "line", &line, "").await?;
+    register(&fleet, "pump", &[&pump.chain[0]]).await?;
+    succeed(&fleet, "authority revoke line --yes").await?;
+    succeed(&fleet, "authority delete line --yes").await?;
+
+    fleet.upgrade_replica(0).await?;
+    fleet.upgrade_broker(0).await?;
+    until_upgraded(&fleet).await?;
+    trust(&fleet, "root", &root, "").await?;
+    fleet.fence(0, fleet.status(0).await?.revision).await?;
+    ensure!(is_rejected(&fleet, &pump).await?, "a root does not take the place of the intermediate");
+    trust(&fleet, "again", &line, "").await?;
+    until("the device is accepted again", WITHIN, || connect(&fleet, &pump)).await.map(drop)
+}

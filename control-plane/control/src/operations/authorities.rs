@@ -122,6 +122,12 @@ impl Operations {
         let linked = self.link(permit, &added.authority).await?;
         let mut warnings: Vec<String> =
             warnings::of_key_usage(&(&added.authority).into()).into_iter().collect();
+        if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &added.authority)? {
+            warnings.push(format!(
+                "authority {earlier} had this name and key, and was revoked and deleted: the certificates below it are accepted \
+                 again. If you did not intend that, suspend this authority"
+            ));
+        }
         if !linked.is_complete {
             warnings.push(INDEXING.to_owned());
         }

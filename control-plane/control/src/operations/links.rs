@@ -107,6 +107,21 @@ impl Operations {
         }
     }
 
+    /// Before a denial by authority. A cluster that an earlier release restored may have certificates without their contents,
+    /// and only the migration finds them.
+    pub(super) async fn find_incomplete(
+        &self,
+        permit: Permit<'_>,
+        authority: &Authority,
+        dry_run: bool,
+    ) -> Result<(), Error> {
+        if !self.plane.is_in_use(Feature::Restore) || query::is_migrated(&self.read(permit).await?)? {
+            return Ok(());
+        }
+        self.upgrade(authority, dry_run).await?;
+        if dry_run { Ok(()) } else { self.plane.migrate().await }
+    }
+
     /// Links a certificate that was just registered: an authority may have been trusted at the same time, and those of other
     /// tenants note the overlap.
     pub(super) async fn link_certificate(&self, permit: Permit<'_>, id: CertificateId) -> Result<(), Error> {

@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::{Asked, Operations, audit, overlaps, warnings};
 use crate::access::{Action, Caller, Permit, Reach};
+use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::fences::FenceUpdate;
 use crate::sessions::{FromBrokers, SessionCount, SessionFilter};
@@ -148,22 +149,36 @@ impl Operations {
         if let Operation::RevokeSerial { serial, .. } = &operation {
             warnings.push(format!(
                 "no registered certificate has {serial}, so check the number: it applies to that certificate when it is presented, \
-                 and to every certificate below it"
+                 and to every certificate below it, but not to other certificates for its key"
             ));
         }
         if let Some(External { authority, .. }) = external.as_ref().filter(|_| is_denial) {
             warnings.extend(overlaps::warnings(&self.read(permit).await?, permit, authority)?);
         }
-        if is_denial {
-            warnings.extend(self.precautions_warning(permit, &operation, dry_run).await?);
-        }
+        let precautions =
+            if is_denial { self.precautions_warning(permit, &operation, dry_run).await? } else { None };
+        let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
         let done = if dry_run {
             let links = external.map(|external| external.links).unwrap_or_default();
             self.rehearse_transition(permit, operation, links).await
         } else {
             self.carry_out(permit, operation, external, is_denial).await
         };
-        Ok(Transitioned { warnings, ..self.or_repeat(permit, dry_run, done).await? })
+        let done = match (self.or_repeat(permit, dry_run, done).await, precautions) {
+            (Err(error @ Error::Refused(_)), Some(precautions)) => {
+                return Err(Error::Precondition(format!("{error}. However, {precautions}")));
+            }
+            (done, precautions) => {
+                warnings.extend(precautions);
+                done?
+            }
+        };
+        // After the change, so that it is not held up.
+        if let Some(authority) = denied {
+            let reader = self.plane.stale_read()?;
+            warnings.extend(off_the_workers(move || Ok(warnings::of_gaps(&reader, &authority)?)).await?);
+        }
+        Ok(Transitioned { warnings, ..done })
     }
 
     /// Makes sure that a selector which names an external authority reaches every certificate below it. Returns the authority
@@ -184,6 +199,9 @@ impl Operations {
         let Some(authority) = authority.filter(|authority| authority.sealed_key.is_none()) else {
             return Ok(None);
         };
+        if !matches!(operation, Operation::Transition { transition: Transition::Reactivate, .. }) {
+            self.find_incomplete(permit, &authority, dry_run).await?;
+        }
         if matches!(selector, Selector::IssuedBefore { .. }) {
             return self.complete_index(permit, &authority, dry_run).await.map(|()| None);
         }

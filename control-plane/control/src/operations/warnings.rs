@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use revoq_credentials::limits::PAGE_SIZE_MAX;
 use revoq_credentials::x509::Outline;
 use revoq_credentials::{
-    Anonymous, AuthorityView, ClientCertificate, Drained, Policy, RevocationReason, Settings, State,
-    TenantName, Transition, plan, query,
+    Anonymous, Authority, AuthorityView, ClientCertificate, Drained, Policy, RevocationReason, Settings,
+    State, TenantName, Transition, plan, query,
 };
 use revoq_rows::{ReadError, Reader};
 
@@ -31,6 +31,21 @@ pub(super) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
             authority.tenant, authority.name
         )
     })
+}
+
+/// For a denial of an external authority, which cannot reach a certificate through an unknown intermediate.
+pub(super) fn of_gaps(reader: &dyn Reader, authority: &Authority) -> Result<Option<String>, ReadError> {
+    let Authority { tenant, name, der, .. } = authority;
+    let plan::Gaps { issuers, is_truncated } = plan::gaps(reader, tenant, der)?;
+    let mut names: Vec<String> = issuers.iter().map(|issuer| format!("`{issuer}`")).collect();
+    names.extend(is_truncated.then(|| "possibly other CAs".to_owned()));
+    Ok((!names.is_empty()).then(|| {
+        format!(
+            "tenant {tenant} has certificates whose path ends at an unknown issuer, and they are not affected: {}. If such an \
+             issuer is below authority {name}, trust it with `revoqctl authority trust` to extend the denial",
+            some_of(names.iter())
+        )
+    }))
 }
 
 /// For the authorities and certificates of one tenant, or of all.

@@ -50,6 +50,7 @@ pub(super) fn add(
         transaction.mark(key);
     }
     index_by_time(transaction, certificate)?;
+    index_intermediates(transaction, certificate)?;
     count(transaction, certificate, registration, |count| count + 1)
 }
 
@@ -60,7 +61,8 @@ pub(super) fn remove(
 ) -> Result<bool, ReadError> {
     let Some(registration) = query::registration(transaction, &certificate.id)? else { return Ok(false) };
     transaction.delete(keys::registration(&certificate.id));
-    for key in index_keys(certificate, &registration) {
+    let intermediates = intermediate_keys(transaction, certificate, &registration)?;
+    for key in index_keys(certificate, &registration).into_iter().chain(intermediates) {
         transaction.delete(key);
     }
     for name in &registration.authorities {
@@ -81,6 +83,31 @@ pub(super) fn index_by_time(
         }
     }
     Ok(())
+}
+
+/// Lists the intermediates that came with a certificate by their subjects.
+pub(super) fn index_intermediates(
+    transaction: &mut Transaction<'_>,
+    certificate: &Certificate,
+) -> Result<(), ReadError> {
+    let registration = query::registration(transaction, &certificate.id)?.unwrap_or_default();
+    for key in intermediate_keys(transaction, certificate, &registration)? {
+        transaction.mark(key);
+    }
+    Ok(())
+}
+
+fn intermediate_keys(
+    transaction: &Transaction<'_>,
+    certificate: &Certificate,
+    registration: &Registration,
+) -> Result<Vec<Vec<u8>>, ReadError> {
+    if !transaction.uses(Feature::DurableRevocation)? {
+        return Ok(Vec::new());
+    }
+    let prefixes =
+        registration.companions.iter().filter_map(|one| keys::intermediate(&certificate.tenant, &one.der));
+    Ok(prefixes.map(|prefix| keys::with_id(prefix, &certificate.id)).collect())
 }
 
 /// The entry under the authority of the certificate's row goes with that row.
@@ -204,15 +231,22 @@ fn link_one(
     {
         return Ok(false);
     }
-    leave_deleted(transaction, &certificate, &mut registration)?;
-    registration.authorities.push(name.clone());
-    transaction.put(keys::registration(id), &registration);
-    transaction.mark(keys::with_id(keys::linked(&certificate.tenant, name), id));
-    transaction.count_authority(&certificate.tenant, name, |count| count + 1)?;
     let has_owner = match &certificate.authority {
         Some(owner) => query::authority(transaction, &certificate.tenant, owner)?.is_some(),
         None => false,
     };
+    if transaction.uses(Feature::DurableRevocation)? {
+        // A deleted authority keeps denying its certificates, whichever authority takes its place in their rows.
+        let deleted = certificate.authority.clone().filter(|_| !has_owner);
+        let unlisted = deleted.filter(|deleted| !registration.authorities.contains(deleted));
+        registration.authorities.extend(unlisted);
+    } else {
+        leave_deleted(transaction, &certificate, &mut registration)?;
+    }
+    registration.authorities.push(name.clone());
+    transaction.put(keys::registration(id), &registration);
+    transaction.mark(keys::with_id(keys::linked(&certificate.tenant, name), id));
+    transaction.count_authority(&certificate.tenant, name, |count| count + 1)?;
     if !has_owner {
         certificates::adopt(transaction, &mut certificate, name);
     }
@@ -226,7 +260,7 @@ fn update_denial(transaction: &mut Transaction<'_>, certificate: &Certificate) -
     certificates::deny(transaction, certificate, device).map(drop)
 }
 
-/// Whoever trusts an authority again that was deleted wants its devices back: they fall no more with the deleted one.
+/// Unlinks a certificate from deleted authorities, so that older broker nodes accept it once one is trusted again.
 fn leave_deleted(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -237,7 +271,6 @@ fn leave_deleted(
             registration.authorities.push(name);
         } else {
             transaction.delete(keys::with_id(keys::linked(&certificate.tenant, &name), &certificate.id));
-            unindex_by_time(transaction, certificate, &name)?;
         }
     }
     Ok(())

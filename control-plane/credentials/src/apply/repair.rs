@@ -116,6 +116,7 @@ fn certificate(
         return Ok(());
     }
     links::index_by_time(transaction, &certificate)?;
+    links::index_intermediates(transaction, &certificate)?;
     if incomplete::note(transaction, &certificate)?
         && repair.suspect_tenants.contains(&certificate.tenant)
         && let Ok(suspended) = certificate.status.apply(Transition::Suspend)

@@ -60,6 +60,7 @@ pub(super) fn recall(
     // An external authority is only the likely issuer: an intermediate may stand between it and the certificate.
     let guesses = transaction.uses(Feature::DurableRevocation)?;
     let issuer = authority.flatten().filter(|authority| guesses || authority.sealed_key.is_some());
+    let is_external = issuer.as_ref().is_some_and(|authority| authority.sealed_key.is_none());
     let issuer = issuer.and_then(|authority| x509::parse(&authority.der).ok());
     let (issuer, issuer_text) =
         issuer.map(|issuer| (issuer.subject, issuer.subject_text)).unwrap_or_default();
@@ -76,7 +77,7 @@ pub(super) fn recall(
         not_before: recalled.issued,
         not_after: recalled.not_after,
         der: Vec::new(),
-        registration: None,
+        registration: is_external.then(Default::default),
         taken: None,
     };
     let status = if recalled.is_suspended { Status::SUSPENDED_UNUSED } else { Status::INACTIVE };

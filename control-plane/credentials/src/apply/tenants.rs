@@ -45,8 +45,9 @@ pub(super) fn create_authority(
 ) -> Result<Done, Error> {
     check_authority(transaction, authority)?;
     let Authority { tenant, name, fingerprint, .. } = authority;
+    let changed = transaction.uses(Feature::DurableRevocation)?.then_some(transaction.revision);
     let authority =
-        Authority { status: Status::ACTIVE, created: transaction.time, changed: None, ..authority.clone() };
+        Authority { status: Status::ACTIVE, created: transaction.time, changed, ..authority.clone() };
     transaction.put(keys::authority(tenant, name), &authority);
     transaction.put(keys::authority_fingerprint(fingerprint), &(tenant, name));
     transaction.count(|counts| counts.authorities += 1)?;

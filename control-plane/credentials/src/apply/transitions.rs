@@ -1,5 +1,6 @@
 //! Transitions of credentials, devices, authorities and tenants.
 
+use crate::authority_path::PathCertificate;
 use crate::event::{AuthorityView, Change};
 use crate::features::Feature;
 use crate::held::Held;
@@ -10,7 +11,7 @@ use crate::outcome::{Error, Refusal};
 use crate::query::{self, Selection, select};
 use crate::records::{Authority, Device, Tenant};
 use crate::selector::Selector;
-use crate::state::{IllegalTransition, State, Status, Transition};
+use crate::state::{IllegalTransition, RevocationReason, State, Status, Transition};
 use crate::transaction::{Draft, Transaction};
 use revoq_rows::ReadError;
 
@@ -47,6 +48,18 @@ pub(super) fn detail(transition: Transition, done: &Done, comment: &str) -> Stri
         parts.push(format!("comment {comment}"));
     }
     parts.join("; ")
+}
+
+/// The status after a transition. A key may turn out to be compromised after it was revoked for another reason.
+fn next(
+    transaction: &Transaction<'_>,
+    status: Status,
+    transition: Transition,
+) -> Result<Result<Status, IllegalTransition>, ReadError> {
+    Ok(match status.escalate(transition) {
+        Some(raised) if transaction.uses(Feature::DurableRevocation)? => Ok(raised),
+        _ => status.apply(transition),
+    })
 }
 
 fn illegal(subject: &impl ToString, error: IllegalTransition) -> Refusal {
@@ -95,10 +108,12 @@ fn change_authority(
 ) -> Result<(Done, Draft), Error> {
     let subject = format!("authority {}/{}", authority.tenant, authority.name);
     let before = authority.status.state;
-    authority.status = authority.status.apply(transition).map_err(|error| illegal(&subject, error))?;
+    authority.status =
+        next(transaction, authority.status, transition)?.map_err(|error| illegal(&subject, error))?;
     let state = authority.status.state;
     if transaction.uses(Feature::DurableRevocation)? {
         authority.changed = Some(transaction.revision);
+        check_stays_denied(transaction, &subject, &authority)?;
     }
     if compromised::is_compromised(authority.status, true) {
         compromised::note(transaction, &authority.tenant, &authority.der)?;
@@ -116,6 +131,32 @@ fn change_authority(
     Ok((Done { changed: below, announce: true, ..Done::default() }, draft(subject, before, state)))
 }
 
+/// Refuses to delete a revoked authority if another one with its name and key would take its place, and so accept its
+/// certificates again. For one that was superseded, that is the intention.
+fn check_stays_denied(
+    transaction: &Transaction<'_>,
+    subject: &str,
+    authority: &Authority,
+) -> Result<(), Error> {
+    let Status { state, reason, .. } = authority.status;
+    if state != State::Deleted || reason.is_none_or(|reason| reason == RevocationReason::Superseded) {
+        return Ok(());
+    }
+    let Some(deleted) = PathCertificate::new(&authority.der) else { return Ok(()) };
+    let is_renewal = |other: &Authority| {
+        other.status.state != State::Revoked
+            && PathCertificate::new(&other.der).is_some_and(|other| other.has_subject_of(&deleted))
+    };
+    match query::list_authorities(transaction, &authority.tenant)?.into_iter().find(is_renewal) {
+        Some(Authority { name, .. }) => {
+            let problem = format!("is revoked, and authority {name} has its name and key");
+            let remedy = format!("deleting it would undo the revocation, so revoke or delete {name} first");
+            Err(Refusal::precondition(subject, problem, remedy).into())
+        }
+        None => Ok(()),
+    }
+}
+
 /// A device keeps its certificates' own states, so that a reactivation gives back what was before; only its deletion
 /// deletes them.
 fn change_device(
@@ -126,7 +167,7 @@ fn change_device(
 ) -> Result<(Done, Draft), Error> {
     let subject = format!("device {}/{}", device.tenant, device.name);
     let before = device.status;
-    device.status = before.apply(transition).map_err(|error| illegal(&subject, error))?;
+    device.status = next(transaction, before, transition)?.map_err(|error| illegal(&subject, error))?;
     let mut done = Done { announce: true, ..Done::default() };
     let state = device.status.state;
     if state != State::Deleted {
@@ -192,7 +233,7 @@ fn change_credentials(
     let mut done = Done::default();
     let mut draft = Draft { subject: selector.to_string(), ..Draft::default() };
     for credential in found {
-        match credential.status().apply(transition) {
+        match next(transaction, credential.status(), transition)? {
             Err(error) if !several => {
                 return Err(illegal(&short(&credential), error).into());
             }

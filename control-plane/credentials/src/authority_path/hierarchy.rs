@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use super::walk::{AuthorityNode, Matching, Walk};
 use super::{Chain, PathCertificate, RevokedSerial};
 use crate::event::AuthorityView;
-use crate::ids::{Fingerprint, Serial};
+use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::State;
 
@@ -28,7 +28,7 @@ pub enum PathDenial {
     Serial(RevokedSerial),
     /// The serial number of a CA certificate on its path is revoked.
     IssuerSerial(RevokedSerial),
-    /// Its chain is [partial](Chain::is_partial), and something that may be on its path is denied.
+    /// Its chain is [partial](Chain::is_partial) or has no leaf, and something that may be on its path is denied.
     Undecided,
 }
 
@@ -132,7 +132,12 @@ impl Hierarchy {
         };
         // Signatures are verified only if a denial is found by name.
         let found = worst(Matching::Name).and_then(|_| worst(Matching::Signature));
-        found.or_else(|| (chain.is_partial && self.has_unlisted_denial()).then_some(PathDenial::Undecided))
+        let is_undecided = || match chain {
+            Chain { is_partial: true, .. } => self.has_unlisted_denial(Revision(0)),
+            Chain { leaf: None, registered, .. } => self.has_unlisted_denial(*registered),
+            _ => false,
+        };
+        found.or_else(|| is_undecided().then_some(PathDenial::Undecided))
     }
 
     /// The authorities on the path of a certificate that are not deleted, starting with `issuer`.
@@ -207,16 +212,22 @@ impl Hierarchy {
     }
 
     /// Whether an authority that is not deleted has the name and key of a deleted one, and so takes its place.
+    ///
+    /// Before revisions were recorded, trusting an authority again unlinked the deleted one. A link that is left from
+    /// then therefore ends only through a later change.
     fn is_trusted_again(&self, deleted: &AuthorityNode) -> bool {
-        let mut present = self.nodes.iter().filter(|node| node.authority.state != State::Deleted);
+        let mut present = self.nodes.iter().filter(|node| {
+            node.authority.state != State::Deleted
+                && deleted.authority.changed.or(node.authority.changed).is_some()
+        });
         deleted.certificate.as_ref().is_some_and(|deleted| present.any(|node| node.has_subject_of(deleted)))
     }
 
-    /// Whether something is denied without the certificates below it being in the denied set.
-    fn has_unlisted_denial(&self) -> bool {
+    /// Whether something was denied after a revision without the certificates below it being in the denied set.
+    fn has_unlisted_denial(&self, after: Revision) -> bool {
         let mut authorities = self.nodes.iter().map(|node| &node.authority);
         !self.serials.is_empty()
-            || authorities.any(|one| !one.signs && one.state.is_denied() && one.changed.is_some())
+            || authorities.any(|one| !one.signs && one.state.is_denied() && one.changed > Some(after))
     }
 
     fn node(&self, name: &AuthorityName) -> Option<&AuthorityNode> {

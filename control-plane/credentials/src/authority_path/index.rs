@@ -36,6 +36,12 @@ impl AuthorityIndex {
         &self.nodes
     }
 
+    /// The issuer names of the authorities with a subject.
+    pub(crate) fn issuers_of(&self, subject: &Fingerprint) -> Vec<Fingerprint> {
+        let nodes = self.by_subject.get(subject).into_iter().flatten().map(|position| &self.nodes[*position]);
+        nodes.flat_map(|node| &node.certificate).map(|certificate| certificate.outline.issuer).collect()
+    }
+
     /// Everything above a leaf, by verified signatures: among the authorities of one tenant, or of all. A path may lead
     /// through a deleted authority, which is not listed.
     pub(crate) fn above<'a, 'node: 'a>(

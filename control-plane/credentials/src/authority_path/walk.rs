@@ -62,6 +62,11 @@ impl<'a, 'node: 'a> Walk<'a, 'node> {
         Walk { certificates: leaf.into_iter().collect(), ..Walk::default() }
     }
 
+    /// Whether nothing was found above the leaf, not even a deleted authority.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.certificates.len() <= 1
+    }
+
     pub(super) fn add_intermediate(&mut self, certificate: &'a PathCertificate) {
         self.intermediates.push(certificate);
         self.certificates.push(certificate);

@@ -63,7 +63,9 @@ impl Broker {
         }
         let mut principal = Admissions::new(store).expect(READS).principal(row?).expect(READS);
         if let Credential::Certificate { chain, .. } = &mut principal.credential
-            && self.reverted == Some(Reverted::AuthorityPaths)
+            && (self.reverted == Some(Reverted::AuthorityPaths)
+                || (self.reverted == Some(Reverted::Replay)
+                    && chain.as_ref().is_some_and(|chain| chain.leaf.is_none())))
         {
             *chain = None;
         }

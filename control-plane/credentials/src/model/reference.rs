@@ -128,6 +128,13 @@ impl Reference {
         above.take_while(|(height, ca)| *height < given || is_known(*ca)).map(|(_, ca)| ca).collect()
     }
 
+    /// Whether a leaf is below an authority that was revoked, then deleted, and not trusted again.
+    pub(super) fn is_below_revoked(&self, leaf: usize, given: usize, tenant: usize) -> bool {
+        let path = self.path(leaf, given, Some(tenant));
+        let mut above = self.authorities.iter().filter(|one| one.tenant == tenant && path.contains(&one.ca));
+        above.any(|one| one.status.reason.is_some() && !self.is_trusted(tenant, one.ca))
+    }
+
     fn is_trusted(&self, tenant: usize, ca: usize) -> bool {
         self.authorities
             .iter()
@@ -149,7 +156,9 @@ impl Reference {
     }
 
     pub(super) fn transition(&mut self, target: Target, transition: Transition) {
-        let change = |status: &mut Status| *status = status.apply(transition).unwrap_or(*status);
+        let change = |status: &mut Status| {
+            *status = status.escalate(transition).or(status.apply(transition).ok()).unwrap_or(*status);
+        };
         match target {
             Target::Tenant(tenant) => change(&mut self.tenants[tenant]),
             Target::Authority(index) => {

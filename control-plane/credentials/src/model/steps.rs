@@ -296,6 +296,11 @@ impl World {
         given: usize,
     ) -> Checked {
         let id = new.id;
+        // The cluster may have added intermediates that came with other certificates.
+        let companions = new.registration.iter().flat_map(|registration| &registration.companions);
+        let heights =
+            companions.filter_map(|one| PKI.above(leaf).iter().position(|ca| PKI.cas[*ca].der == one.der));
+        let given = heights.map(|height| height + 1).fold(given, usize::max);
         if self.cluster.commit(Operation::AddCertificate { certificate: Box::new(new) }).is_err() {
             return Ok(());
         }
@@ -305,6 +310,9 @@ impl World {
         self.broker.sessions.remove(&Proof::Leaf(leaf));
         if self.is_exact && self.reference.compromised.contains(&(owner.0, PKI.leaves[leaf].key)) {
             return Err(format!("leaf {leaf} has a compromised key"));
+        }
+        if self.is_exact && self.reference.is_below_revoked(leaf, given, owner.0) {
+            return Err(format!("leaf {leaf} is below a revoked authority"));
         }
         Ok(())
     }

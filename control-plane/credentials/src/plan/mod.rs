@@ -2,16 +2,19 @@
 //!
 //! Signatures are verified here, by the replica that proposes a command, and never in [`apply`](crate::apply()).
 
+mod gaps;
+mod intermediates;
 mod links;
 mod overlaps;
 mod precautions;
 mod registration;
 mod serials;
 
+pub use gaps::{Gaps, gaps};
 pub use links::{Link, LinkScan, exceeds_listed_denials, has_indirect_links, link_operations, missing_links};
 pub use overlaps::{Overlap, crosses_tenants, overlaps};
 pub use precautions::{incomplete_certificates, precautions};
-pub use registration::{Placement, place};
+pub use registration::{Placement, place, revoked_predecessor};
 pub use serials::{SerialIssuer, serial_issuers};
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};

@@ -19,13 +19,8 @@ pub fn precautions(reader: &dyn Reader, operation: &Operation) -> Result<Vec<Cer
             return staying_suspended(reader, selector);
         }
         Operation::Transition { selector, .. } => possibly_selected(reader, selector)?,
-        Operation::RevokeSerial { serial, .. } => {
-            // If it is not the number of one of them, it may be that of an intermediate above any of them.
-            let all = incomplete_certificates(reader, Some(&serial.tenant))?;
-            let (same, others): (Vec<_>, Vec<_>) =
-                all.into_iter().partition(|one| one.serial == serial.serial);
-            if same.is_empty() { others } else { same }
-        }
+        // The number may be that of an intermediate above any of them.
+        Operation::RevokeSerial { serial, .. } => incomplete_certificates(reader, Some(&serial.tenant))?,
         _ => Vec::new(),
     };
     found.retain(|certificate| !certificate.status.state.is_denied());
@@ -75,7 +70,8 @@ fn possibly_selected(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Cer
             _ => Vec::new(),
         },
         Selector::IssuedBefore { tenant, authority: Some(name), time }
-            if is_replaying || query::authority(reader, tenant, name)?.is_some() =>
+            if query::authority(reader, tenant, name)?
+                .map_or(is_replaying, |one| one.sealed_key.is_none()) =>
         {
             not_filed_under(reader, tenant, name)?.into_iter().filter(|one| one.issued < *time).collect()
         }

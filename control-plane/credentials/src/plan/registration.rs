@@ -1,16 +1,21 @@
 //! Where a certificate that is about to be registered stands in the hierarchy.
 
+use std::collections::BTreeSet;
+
 use crate::authority_path::{AuthorityIndex, Chain, PathCertificate, PathDenial};
+use crate::event::AuthorityView;
 use crate::ids::Revision;
-use crate::keys;
+use crate::limits::COMPANIONS_MAX;
 use crate::names::{AuthorityName, TenantName};
 use crate::outcome::{Error, Refusal};
-use crate::query::{self, Admissions, IssuedBy};
-use crate::records::{Companion, Registration};
+use crate::query::{self, Admissions};
+use crate::records::{Authority, Companion, Registration};
+use crate::state::State;
 use crate::x509;
 use revoq_rows::{ReadError, Reader};
 
-use super::{all_authorities, companions};
+use super::all_authorities;
+use super::intermediates::KnownIntermediates;
 
 /// The position of a leaf among the authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,11 +24,13 @@ pub struct Placement {
     pub authority: Option<AuthorityName>,
     /// The intermediates on its path, and the tenant's other authorities above it.
     pub registration: Registration,
-    /// Another tenant issued it, or would register it on first use. Only a cluster administrator may take it from them.
+    /// Another tenant issued it or would register it on first use, or that cannot be ruled out.
+    /// Only a cluster administrator may take it from them.
     pub crosses_tenants: bool,
 }
 
-/// Places a DER leaf in a tenant. `given` are the certificates that came with it; those not on its path are dropped.
+/// Places a DER leaf in a tenant. `given` are the certificates that came with it; those not on its path are dropped,
+/// and missing ones are taken from the tenant's earlier registrations.
 ///
 /// # Errors
 /// A refusal if the path is denied, or has an intermediate that may not sign certificates.
@@ -33,13 +40,19 @@ pub fn place(
     der: &[u8],
     given: &[Vec<u8>],
 ) -> Result<Placement, Error> {
-    let parsed = x509::parse(der).map_err(Refusal::from)?;
+    x509::parse(der).map_err(Refusal::from)?;
     let leaf =
         PathCertificate::new(der).ok_or_else(|| Refusal::invalid("certificate", "DER", "give X.509"))?;
-    let distinct = given.iter().enumerate().filter(|(at, one)| *one != der && !given[..*at].contains(one));
-    let offered: Vec<_> = distinct.filter_map(|(_, der)| PathCertificate::new(der)).collect();
     let index = all_authorities(reader)?;
-    let above = index.above(&leaf, &offered, Some(tenant));
+    let offered = distinct(der, given.iter());
+    let issuers = offered.iter().chain([&leaf]).map(|one| one.outline().issuer).collect();
+    let known = KnownIntermediates::find(reader, issuers, |subject| index.issuers_of(subject))?;
+    let completed = distinct(der, given.iter().chain(known.of(Some(tenant))));
+    let mut above = index.above(&leaf, &completed, Some(tenant));
+    if above.intermediates.len() > COMPANIONS_MAX {
+        // Earlier registrations must not make this one exceed a limit.
+        above = index.above(&leaf, &offered, Some(tenant));
+    }
     let mut registration = Registration::default();
     for certificate in above.intermediates {
         let parsed = x509::parse(certificate.der()).map_err(Refusal::from)?;
@@ -55,44 +68,46 @@ pub fn place(
     registration.authorities = above.authorities.iter().map(|node| node.authority.name.clone()).collect();
     check_path(reader, tenant, query::chain(der, registration.clone()))?;
     let authority = (!registration.authorities.is_empty()).then(|| registration.authorities.remove(0));
-    let offered: Vec<_> =
-        offered.into_iter().chain(known_intermediates(reader, tenant, &parsed.issuer)?).collect();
-    Ok(Placement {
-        authority,
-        registration,
-        crosses_tenants: is_claimed_elsewhere(&index, tenant, &leaf, &offered),
-    })
+    let all = distinct(der, given.iter().chain(known.of(None)));
+    let crosses_tenants = known.is_truncated || is_claimed_elsewhere(&index, tenant, &leaf, &all);
+    Ok(Placement { authority, registration, crosses_tenants })
 }
 
+/// The well-formed DER certificates other than the leaf, each once.
+fn distinct<'a>(leaf: &[u8], all: impl Iterator<Item = &'a Vec<u8>>) -> Vec<PathCertificate> {
+    let mut seen = BTreeSet::new();
+    all.filter(|der| *der != leaf && seen.insert(*der)).filter_map(|der| PathCertificate::new(der)).collect()
+}
+
+/// Refuses a path that is denied. A deleted authority denies only earlier registrations, unless it had been revoked.
 fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: Chain) -> Result<(), Error> {
+    const NOW: Revision = Revision(u64::MAX - 1);
     let mut admissions = Admissions::new(reader)?;
     admissions.load_tenant(tenant)?;
-    let chain = Chain { registered: Revision(u64::MAX), ..chain };
-    let problem =
-        match admissions.view().hierarchy(tenant).and_then(|all| all.denial(tenant, None, Some(&chain))) {
-            None => return Ok(()),
-            Some(PathDenial::Serial(revoked)) => format!("has the revoked {revoked}"),
-            Some(denial) => format!("was signed by {denial}, which is {}", denial.state()),
-        };
+    let mut hierarchy = admissions.view().hierarchy(tenant).cloned().unwrap_or_default();
+    for authority in query::revoked_and_deleted(reader, tenant)? {
+        hierarchy.set_authority(AuthorityView { changed: Some(Revision(u64::MAX)), ..(&authority).into() });
+    }
+    let problem = match hierarchy.denial(tenant, None, Some(&Chain { registered: NOW, ..chain })) {
+        None => return Ok(()),
+        Some(PathDenial::Serial(revoked)) => format!("has the revoked {revoked}"),
+        Some(denial) if denial.state() == State::Deleted => {
+            format!("was signed by {denial}, which was revoked and then deleted")
+        }
+        Some(denial) => format!("was signed by {denial}, which is {}", denial.state()),
+    };
     Err(Refusal::precondition("this certificate", problem, "it would be rejected, so use another one").into())
 }
 
-/// The intermediates that came with another tenant's certificate of the same issuer. Without them, omitting an
-/// intermediate would hide whose certificate this is.
-fn known_intermediates(
+/// The revoked and deleted authority whose place a new one takes, because it has the same name and key.
+pub fn revoked_predecessor(
     reader: &dyn Reader,
-    tenant: &TenantName,
-    issuer: &[u8],
-) -> Result<Vec<PathCertificate>, ReadError> {
-    const SAMPLE: usize = 8;
-    let mut known = Vec::new();
-    for other in query::certificates_of_issuer(reader, issuer, IssuedBy::Itself, SAMPLE, None)?.items {
-        if other.tenant != *tenant {
-            let registration: Option<Registration> = query::row(reader, &keys::registration(&other.id))?;
-            known.extend(registration.iter().flat_map(companions));
-        }
-    }
-    Ok(known)
+    authority: &Authority,
+) -> Result<Option<AuthorityName>, ReadError> {
+    let Some(new) = PathCertificate::new(&authority.der) else { return Ok(None) };
+    let is_same =
+        |old: &Authority| PathCertificate::new(&old.der).is_some_and(|old| old.has_subject_of(&new));
+    Ok(query::revoked_and_deleted(reader, &authority.tenant)?.into_iter().find(is_same).map(|old| old.name))
 }
 
 fn is_claimed_elsewhere(

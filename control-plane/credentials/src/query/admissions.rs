@@ -11,6 +11,7 @@ use crate::keys;
 use crate::names::TenantName;
 use crate::principal::{Credential, Principal, Secret, SecretKind};
 use crate::records::{Authority, Certificate, Registration};
+use crate::state::State;
 use crate::view::View;
 use revoq_rows::{ReadError, Reader};
 
@@ -129,6 +130,16 @@ impl<'a> Admissions<'a> {
         }
         Ok(())
     }
+}
+
+/// A tenant's deleted authorities that had been revoked.
+pub(crate) fn revoked_and_deleted(
+    reader: &dyn Reader,
+    tenant: &TenantName,
+) -> Result<Vec<Authority>, ReadError> {
+    let mut all = rows::<Authority>(reader, keys::authorities(tenant), usize::MAX)?;
+    all.retain(|one| one.status.state == State::Deleted && one.status.reason.is_some());
+    Ok(all)
 }
 
 /// The chain of a registered DER certificate.

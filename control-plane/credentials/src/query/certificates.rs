@@ -192,7 +192,7 @@ pub(crate) fn indexed(
 }
 
 /// The row of an index entry; it is there, or the store is inconsistent.
-pub(super) fn row_by_id(reader: &dyn Reader, id: &CertificateId) -> Result<Certificate, ReadError> {
+pub(crate) fn row_by_id(reader: &dyn Reader, id: &CertificateId) -> Result<Certificate, ReadError> {
     row(reader, &keys::certificate(id))?
         .ok_or_else(|| ReadError(format!("an index names certificate {id}, which is not there")))
 }
@@ -249,7 +249,7 @@ pub(crate) fn rows_of_index(
 }
 
 /// The id at the end of an index's key.
-fn id_behind(key: &[u8]) -> Result<CertificateId, ReadError> {
+pub(crate) fn id_behind(key: &[u8]) -> Result<CertificateId, ReadError> {
     let id = key.last_chunk().ok_or_else(|| ReadError(format!("key {} has no id", key.escape_ascii())))?;
     Ok(CertificateId(*id))
 }

@@ -37,13 +37,15 @@ use crate::restored::Restored;
 use crate::settings::{self, Settings};
 use crate::state::{State, Status};
 pub use admissions::Admissions;
-pub(crate) use admissions::chain;
+pub(crate) use admissions::{chain, revoked_and_deleted};
 pub use certificates::{
     CertificateFilter, IssuedBy, Standing, awaits_approval, certificate_by_fingerprint, certificate_by_id,
     certificates_by_serial, certificates_of_device, certificates_of_issuer, effective, list_certificates,
     standing,
 };
-pub(crate) use certificates::{certificate_der, indexed, row_by_fingerprint, rows_of_index, stays_suspended};
+pub(crate) use certificates::{
+    certificate_der, id_behind, indexed, row_by_fingerprint, row_by_id, rows_of_index, stays_suspended,
+};
 pub(crate) use kept_fences::oldest_kept_fences;
 pub use kept_fences::{kept_fence, kept_fences};
 pub(crate) use page::successor;

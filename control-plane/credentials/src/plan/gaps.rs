@@ -1,0 +1,53 @@
+//! Gaps in a tenant's hierarchy: issuers that are neither trusted nor known. A denial cannot pass through one.
+
+use std::collections::BTreeSet;
+
+use crate::authority_path::PathCertificate;
+use crate::keys;
+use crate::names::TenantName;
+use crate::query;
+use crate::x509;
+use revoq_rows::{ReadError, Reader};
+
+use super::all_authorities;
+
+/// The unknown issuers of a tenant's working certificates and authorities.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Gaps {
+    /// Their names.
+    pub issuers: BTreeSet<String>,
+    /// More than a page of certificates have no authority, so there may be other issuers.
+    pub is_truncated: bool,
+}
+
+/// The gaps that could be below a DER CA certificate. Its own issuer is not among them.
+pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<Gaps, ReadError> {
+    let index = all_authorities(reader)?;
+    let unknown_issuer = |der: &[u8]| {
+        let certificate = PathCertificate::new(der).filter(|one| !one.outline().is_self_issued())?;
+        let is_known = !index.above(&certificate, &[], Some(tenant)).is_empty();
+        x509::parse(der).ok().filter(|_| !is_known).map(|parsed| parsed.issuer_text)
+    };
+    let mut issuers = BTreeSet::new();
+    for authority in query::list_authorities(reader, tenant)? {
+        if !authority.status.state.is_denied() {
+            issuers.extend(unknown_issuer(&authority.der));
+        }
+    }
+    let page = query::indexed(reader, keys::of_authority(tenant, None), None)?;
+    for certificate in &page.items {
+        if certificate.issuer_text == certificate.subject_text || certificate.status.state.is_denied() {
+            continue;
+        }
+        let top = query::registration(reader, &certificate.id)?.unwrap_or_default().companions.pop();
+        match top {
+            Some(top) => issuers.extend(unknown_issuer(&top.der)),
+            None if certificate.issuer.is_empty() => {}
+            None => drop(issuers.insert(certificate.issuer_text.clone())),
+        }
+    }
+    if let Ok(parsed) = x509::parse(below) {
+        issuers.retain(|name| *name != parsed.issuer_text && *name != parsed.subject_text);
+    }
+    Ok(Gaps { issuers, is_truncated: page.next.is_some() })
+}
