@@ -80,6 +80,14 @@ fn intended(filter: &str) -> (String, Vec<String>) {
             meant = replaced;
         }
     }
+    if meant.split('/').any(|level| level == "*") {
+        literal.push("`*`".to_owned());
+        let levels: Vec<_> = meant.split('/').map(|level| if level == "*" { "+" } else { level }).collect();
+        meant = levels.join("/");
+        if unquoted.rsplit('/').next() == Some("*") {
+            meant.replace_range(meant.len() - 1.., "#");
+        }
+    }
     (meant, literal)
 }
 
@@ -111,6 +119,7 @@ mod tests {
             ("deny publish “secret/a”", "the quotation marks", "deny publish secret/a"),
             ("deny publish „secret/a“", "the quotation marks", "deny publish secret/a"),
             ("deny publish secret/a;", "the final `;`", "deny publish secret/a"),
+            ("deny publish */secret/*", "`*`", "deny publish +/secret/#"),
             ("allow subscribe users/%u/#", "`%u`", "allow subscribe users/${username}/#"),
             ("allow publish %c/%u-x", "`%u` and `%c`", "allow publish ${client_id}/${username}-x"),
             ("deny publish 'a/%c'", "the quotation marks and `%c`", "deny publish a/${client_id}"),
