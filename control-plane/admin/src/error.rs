@@ -243,8 +243,12 @@ fn status_exit_code(code: Code) -> u8 {
     }
 }
 
+const UNREGISTERED_SERIAL: &str = "check the issuer, the number and --tenant. Only `certificate revoke` accepts an \
+                                   unregistered certificate, and its issuer must be trusted: `revoqctl authority trust`";
+
 fn refusal_remedy(status: &Status) -> Option<String> {
-    let general = status_remedy(status.code());
+    let is_serial = status.code() == Code::NotFound && status.message().contains("with serial number");
+    let general = if is_serial { Some(UNREGISTERED_SERIAL) } else { status_remedy(status.code()) };
     let Some(revision) = repeat::revision(status) else { return general.map(str::to_owned) };
     let fence = format!("`revoqctl cluster fence {revision}` shows whether that is effective everywhere");
     Some(match general {

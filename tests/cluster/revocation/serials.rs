@@ -17,7 +17,7 @@ async fn a_serial_number_is_revoked_before_its_device_first_connects() -> Result
     let ambiguous = run(&lab, "certificate revoke --issuer CN=Root --serial 31 --yes").await?;
     ensure!(ambiguous.code == 4 && ambiguous.err.contains("0x1f or 0x31"), "{ambiguous:?}");
     let unknown = run(&lab, "certificate revoke --issuer CN=Other --serial 0x1f --yes").await?;
-    ensure!(unknown.code != 0 && unknown.err.contains("there is no"), "{unknown:?}");
+    ensure!(unknown.code != 0 && unknown.err.contains("authority trust"), "{unknown:?}");
     succeed(&lab, "certificate revoke --issuer CN=Root --serial 0x20 --dry-run").await?;
     let done = succeed(&lab, "certificate revoke --issuer CN=Root --serial 0x1f --yes --wait").await?;
     ensure!(done.err.contains("no registered certificate"), "{done:?}");

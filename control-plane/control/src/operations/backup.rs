@@ -66,7 +66,11 @@ impl Operations {
                 unfinished.push(Unfinished::missing(until.number + 1, entry.number - 1));
             }
             verifier.check(&entry).map_err(|fault| {
-                Error::Precondition(format!("the log does not go on after entry {}: {fault}", until.number))
+                Error::Precondition(format!(
+                    "the log does not go on after entry {}: {fault}. Replay the entries that follow it, restore a later backup, or \
+                     accept missing entries with --skip-missing. If you finish now, no later revocation is in force",
+                    until.number
+                ))
             })?;
             until = AuditHead { number: entry.number, hash: entry.hash };
             unfinished.extend(Box::pin(self.redo(permit, entry)).await?);
