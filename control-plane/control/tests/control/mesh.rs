@@ -159,7 +159,8 @@ async fn brokers_learn_of_each_other() -> Result<()> {
 async fn the_mesh_waits_until_every_node_knows_it() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     set(&replicas, "lease", "1s").await?;
-    let features = vec!["login".to_owned()];
+    // New clusters use these two from the start.
+    let features = vec!["durable-revocation".to_owned(), "login".to_owned()];
     let released = Hello { incarnation: vec![1; 16].into(), features, ..Hello::default() };
     let mut old = Broker::start(&replicas, 0, "old", released.clone(), &[]).await?;
     old.view.wait_for(|view| view.revision() > Revision(0)).await?;
@@ -178,11 +179,11 @@ async fn the_mesh_waits_until_every_node_knows_it() -> Result<()> {
     let request = v1::DrainNodeRequest { node: "new".to_owned(), duration_ms: 0 };
     let drained = NodesClient::new(replicas.channel(0)?).drain(request).await;
     refused(drained, Code::FailedPrecondition, &["this needs drain", "broker old (node", "upgrade"])?;
-    ensure!(replicas.status(0).await?.features == ["login"], "not in use");
+    ensure!(replicas.status(0).await?.features == ["durable-revocation", "login"], "not in use");
 
     drop(old);
     new.knows(&[("new", "new:7001")]).await?;
-    ensure!(replicas.status(0).await?.features == ["login", "mesh"], "in use");
+    ensure!(replicas.status(0).await?.features == ["durable-revocation", "login", "mesh"], "in use");
     let mut late = Broker::start(&replicas, 0, "late", released, &[]).await?;
     let ended = timeout(WITHIN, &mut late.task).await??;
     ensure!(ended.is_err_and(|error| error.to_string().contains("does not know mesh")), "it is kept out");
