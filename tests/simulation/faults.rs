@@ -25,7 +25,7 @@ fn breaks(fault: Fault) -> &'static [&'static str] {
         // Its leader may wait for ever for what it once confirmed.
         Fault::ConfirmBeforeFlush => &["acknowledged", "same_state", "recovered"],
         Fault::CompactionPassedOver => &["watched_once"],
-        // If the skipped event is the last one, the broker node renews its lease without it.
+        // A broker node that misses an event may also serve with a view that is behind.
         Fault::ResumeSkips => &["watched_once", "none_behind"],
         Fault::FenceSleeps => &["bounded"],
         Fault::AuditGap => &["audited"],
