@@ -152,6 +152,23 @@ impl Cluster {
         self.commit(Operation::CreateAuthority { authority }).expect("it was trusted before");
     }
 
+    /// A selector can match more than it did, because a precaution suspends what was deleted. If it then exceeds the limit,
+    /// the replay lists the entry, and the operator repeats it in parts.
+    fn change_one_by_one(&mut self, operation: Operation) {
+        let Operation::Transition { selector, transition, .. } = operation else { return };
+        let Selector::IssuedBefore { tenant, authority, time } = selector else { return };
+        let (from, _) = revoq_rows::prefix(match &authority {
+            Some(name) => crate::keys::of_authority(&tenant, Some(name)),
+            None => crate::keys::of_tenant(&tenant),
+        });
+        let range = (from.clone(), crate::keys::issued(from, time));
+        for certificate in query::rows_of_index(&self.store, range, usize::MAX).expect(READS) {
+            let selector = Selector::Id(certificate.id);
+            // It may be in that state already.
+            let _ = self.commit(Operation::Transition { selector, transition, comment: String::new() });
+        }
+    }
+
     fn redo(&mut self, mut entry: AuditEntry) {
         if self.reverted == Some(Reverted::Replay) {
             entry.record = None;
@@ -159,7 +176,9 @@ impl Cluster {
         // A refusal means that it was done before, or that its credential is lost. The reference shows whether that is true.
         match replay::redo(&entry).expect("the record is intact").operation {
             Some(operation @ (Operation::Transition { .. } | Operation::RevokeSerial { .. })) => {
-                drop(self.change_state(operation));
+                if let Err(Refusal::Limit { .. }) = self.change_state(operation.clone()) {
+                    self.change_one_by_one(operation);
+                }
             }
             Some(operation) => drop(self.commit(operation)),
             None => {}

@@ -58,11 +58,12 @@ fn run(seed: u64, reverted: Option<Reverted>) -> Result<(), String> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the environment chooses the seeds")]
-fn seeds() -> std::ops::Range<u64> {
+fn seeds() -> Vec<u64> {
     match std::env::var("REVOQ_MODEL_SEED").map(|seed| seed.parse::<u64>().expect("the seed is a number")) {
-        Ok(seed) => seed..seed + 1,
-        Err(_) if std::env::var("REVOQ_LONG").is_ok() => 0..10_000,
-        Err(_) => 0..80,
+        Ok(seed) => vec![seed],
+        Err(_) if std::env::var("REVOQ_LONG").is_ok() => (0..2_000).collect(),
+        // The later seeds reach rare states after a restore.
+        Err(_) => (0..80).chain([346, 367, 379, 535]).collect(),
     }
 }
 

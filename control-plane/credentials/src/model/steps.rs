@@ -24,6 +24,9 @@ pub(super) struct World {
     cluster: Cluster,
     backup: (Cluster, Reference),
     broker: Broker,
+    /// Sessions that began before a restore. The replay renumbers revisions, so one that is below a deleted authority may
+    /// be cut once, although it can reconnect.
+    before_restore: Vec<Proof>,
     reference: Reference,
     /// False if the cluster may deny more than the reference: it began on an earlier release.
     is_exact: bool,
@@ -68,6 +71,7 @@ impl World {
             backup: (cluster.clone(), Reference::new()),
             cluster,
             broker: Broker { view: View::new(), sessions: Default::default(), reverted },
+            before_restore: Vec::new(),
             reference: Reference::new(),
             is_exact: seed % 4 != 3 && reverted.is_none(),
             trace: Vec::new(),
@@ -501,8 +505,8 @@ impl World {
         }
         self.backup = (self.cluster.clone(), self.reference.clone());
         self.broker.view = self.broker.snapshot(&self.cluster.store, self.cluster.revision);
-        // The replay renumbers revisions, so a session below a deleted authority may be cut although it can reconnect.
         self.broker.sweep(&[Affected::All], self.clocks.now());
+        self.before_restore = self.broker.sessions.keys().copied().collect();
     }
 
     fn row(&self, proof: Proof) -> Option<Held> {
@@ -533,16 +537,17 @@ impl World {
         self.is_exact && now <= end && self.reference.objection(proof).is_none()
     }
 
-    fn check_cut(&self, cut: Vec<Proof>) -> Checked {
-        cut.into_iter()
-            .find(|proof| self.must_be_accepted(*proof))
+    fn check_cut(&mut self, cut: &[Proof]) -> Checked {
+        let excused: Vec<_> = self.before_restore.extract_if(.., |proof| cut.contains(proof)).collect();
+        cut.iter()
+            .find(|proof| self.must_be_accepted(**proof) && !excused.contains(proof))
             .map_or(Ok(()), |proof| Err(format!("{proof:?} was cut")))
     }
 
     fn check(&mut self) -> Checked {
         for event in std::mem::take(&mut self.cluster.events) {
             let cut = self.broker.apply(event, self.clocks.now());
-            self.check_cut(cut)?;
+            self.check_cut(&cut)?;
         }
         self.broker.view.advance(self.cluster.revision);
         if self.broker.view != self.broker.snapshot(&self.cluster.store, self.cluster.revision) {

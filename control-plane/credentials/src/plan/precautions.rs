@@ -69,9 +69,9 @@ fn possibly_selected(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Cer
             }
             _ => Vec::new(),
         },
+        // An issuing authority too: older audit entries do not always name the authority that issued a certificate.
         Selector::IssuedBefore { tenant, authority: Some(name), time }
-            if query::authority(reader, tenant, name)?
-                .map_or(is_replaying, |one| one.sealed_key.is_none()) =>
+            if is_replaying || query::authority(reader, tenant, name)?.is_some() =>
         {
             not_filed_under(reader, tenant, name)?.into_iter().filter(|one| one.issued < *time).collect()
         }
