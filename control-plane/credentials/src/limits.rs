@@ -83,14 +83,14 @@ pub const SEALED_BYTES_MAX: usize = 65_536;
 /// Certificates that may be given with a leaf that is registered.
 pub const COMPANIONS_MAX: usize = count!(8, model: 2);
 /// Intermediates that a registration examines because other certificates were registered with them.
-pub const KNOWN_INTERMEDIATES_MAX: usize = count!(256, model: 12);
+pub const KNOWN_INTERMEDIATES_MAX: usize = count!(256, model: 3);
 /// Certificates in one command that links them to an authority.
 pub const LINK_MAX: usize = count!(10_000, model: 2);
 /// Linked certificates that an authority can deny while [`Feature::DurableRevocation`](crate::Feature) is not in use. They
 /// are then denied one by one, and their event must fit into one message.
 pub const LINKED_PER_AUTHORITY_MAX: usize = count!(50_000, model: 2);
 /// Authorities of one tenant, including the deleted ones, which broker nodes keep.
-pub const AUTHORITIES_WITH_DELETED_MAX: usize = count!(1_000, model: 5);
+pub const AUTHORITIES_WITH_DELETED_MAX: usize = count!(1_000, model: 3);
 /// Revoked serial numbers of one tenant that matched no registered certificate.
 pub const REVOKED_SERIALS_PER_TENANT_MAX: u64 = count!(10_000, model: 2);
 /// Rows that one repair command examines.
