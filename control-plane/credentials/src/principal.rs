@@ -6,7 +6,7 @@ use crate::authority_path::Chain;
 use crate::ids::{Fingerprint, Millis};
 use crate::names::{AuthorityName, DeviceName, TenantName};
 
-/// Who a connection is, once authenticated.
+/// The authenticated identity of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Principal {
     /// Where it belongs.
@@ -20,7 +20,7 @@ pub struct Principal {
 }
 
 impl Principal {
-    /// Of the certificate that it showed.
+    /// The fingerprint of the client certificate.
     pub fn certificate(&self) -> Option<Fingerprint> {
         match &self.credential {
             Credential::Certificate { fingerprint, .. } => Some(*fingerprint),
@@ -28,12 +28,12 @@ impl Principal {
         }
     }
 
-    /// Of the credentials that it proved to have.
+    /// The fingerprints of the credentials that it authenticated with.
     pub fn shown(&self) -> impl Iterator<Item = Fingerprint> + use<> {
         self.certificate().into_iter().chain(self.secret.map(|secret| secret.fingerprint))
     }
 
-    /// Of its certificate's twin.
+    /// The fingerprint of the client certificate's twin.
     pub fn twin(&self) -> Option<Fingerprint> {
         match &self.credential {
             Credential::Certificate { twin, .. } => *twin,

@@ -29,7 +29,7 @@ pub const LINES_MAX: usize = 1_000_000;
 const ROW_LINES_MAX: usize = 100;
 const NO_USERNAMES: &str = "the file has no usernames";
 
-/// What the command line says about a list.
+/// Command-line options for reading a password list.
 #[derive(Debug, Default)]
 pub struct Options<'a> {
     /// If a row names no device, the device is named like the username, with this prefix.

@@ -44,7 +44,7 @@ pub(crate) struct RetainedMessage {
     /// When it was published, in milliseconds since the epoch.
     pub(crate) received: u64,
     pub(crate) qos: u8,
-    /// Of the payload, in bytes.
+    /// The payload size in bytes.
     pub(crate) size: usize,
     /// `None` if `message_access` withholds it.
     pub(crate) payload: Option<Bytes>,

@@ -16,7 +16,7 @@ pub(super) enum Proof {
     Token(usize),
 }
 
-/// What a transition selects.
+/// The target of a transition.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Target {
     One(Proof),
