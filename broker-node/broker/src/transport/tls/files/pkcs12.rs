@@ -21,7 +21,7 @@ pub(super) fn is_archive(content: &[u8]) -> bool {
 /// which is valid.
 pub(super) fn open(content: &[u8], passphrase: Option<&Passphrase>) -> Result<Archive, String> {
     Archive::from_pkcs12(content, passphrase.map_or("", Passphrase::text)).map_err(|error| {
-        if !is_passphrase(&error) {
+        if !is_passphrase(&error) && !is_garbled(content, &error) {
             return format!(
                 "this PKCS#12 file cannot be read ({error}): `openssl pkcs12 -in FILE -out NEW.pem` makes PEM of it, which can be used here"
             );
@@ -38,6 +38,17 @@ fn is_passphrase(error: &Error) -> bool {
         Error::Pkcs5Error(problem) => *problem == pkcs5::Error::DecryptFailed.to_string(),
         _ => false,
     }
+}
+
+/// Whether `error` comes from parsing what a wrong passphrase decrypted. In an archive without a MAC, one
+/// wrong passphrase in 256 yields valid padding. Other passphrases then fail at the padding, whereas a damaged
+/// or unsupported archive fails in the same way with all of them.
+fn is_garbled(content: &[u8], error: &Error) -> bool {
+    let fails_at_padding = |probe: u8| {
+        let opened = Archive::from_pkcs12(content, &format!("probe {probe}"));
+        opened.is_err_and(|error| is_passphrase(&error) && !matches!(error, Error::MacError(_)))
+    };
+    matches!(error, Error::DerError(_) | Error::InvalidPrivateKey) && (0..4).any(fails_at_padding)
 }
 
 /// Returns the archive's only private key, or an error message.

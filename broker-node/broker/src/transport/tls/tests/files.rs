@@ -236,6 +236,21 @@ fn a_pkcs12_file_that_stays_closed_says_why() {
 }
 
 #[test]
+fn a_wrong_passphrase_that_yields_valid_padding_is_reported_as_wrong() {
+    let (side, (folder, _)) = (side(), chain());
+    let file = folder.path().join("server.p12");
+    for options in [" -iter 1 -nomac", " -iter 1 -nomac -certpbe AES-256-CBC"] {
+        export(folder.path(), options);
+        for number in 0..2_000 {
+            let error =
+                files(from_ref(&file), &[], passphrase(&format!("wrong {number}"))).load(&side.certificate);
+            let error = error.expect_err("the passphrase is wrong").to_string();
+            assert!(error.contains("passphrase is wrong"), "{options}: {error}");
+        }
+    }
+}
+
+#[test]
 fn other_files_are_refused_with_what_to_do() {
     let (side, (folder, _)) = (side(), chain());
     let file = folder.path().join("server");
