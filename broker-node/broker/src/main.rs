@@ -1,33 +1,24 @@
 //! `revoq-broker`: one broker node.
 
-use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use revoq_broker::{Broker, Config, Error};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 /// Cheaper than the system's for many small allocations that live and die on different threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What to log.
+/// The environment variable with the log filter.
 const LOG: &str = "REVOQ_BROKER_LOG";
 
 fn main() -> ExitCode {
-    let filter = match std::env::var(LOG).as_deref().unwrap_or("info").parse::<EnvFilter>() {
-        Ok(filter) => filter,
-        Err(error) => {
-            eprintln!(
-                "revoq-broker: {LOG}: {error}; expected a filter such as info or revoq_broker=debug,info"
-            );
-            return ExitCode::from(2);
-        }
-    };
-    let terminal = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(terminal).init();
+    if let Err(error) = revoq_process::logging::init(&std::env::var(LOG).unwrap_or_default()) {
+        eprintln!("revoq-broker: {LOG}: {error}");
+        return ExitCode::from(2);
+    }
     let config = match Config::from_command_line(std::env::args_os()) {
         Ok(config) => config,
         Err(Error::CommandLine(error)) => error.exit(),
@@ -41,7 +32,7 @@ fn main() -> ExitCode {
         Err(error) => {
             tracing::error!("{error:#}");
             match error.downcast_ref() {
-                // That a key is missing is seen only when the files are read.
+                // Some missing keys are detected only when the files are read.
                 Some(Error::Incomplete(_)) => ExitCode::from(2),
                 Some(Error::Removed) => ExitCode::from(5),
                 _ => ExitCode::FAILURE,
@@ -63,7 +54,7 @@ fn run(config: Config) -> anyhow::Result<()> {
     };
     let runtime = runtime.worker_threads(threads).enable_all().build()?;
     let ended = runtime.block_on(serve(config));
-    // A name may still be looked up, which cannot be stopped and takes as long as DNS takes.
+    // A pending DNS lookup cannot be cancelled.
     runtime.shutdown_background();
     ended
 }
@@ -90,7 +81,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
     tokio::select! {
         () = broker.leave() => {}
-        // Whoever asks twice does not want to wait.
+        // A second signal skips the drain.
         () = asked() => {}
     }
     broker.shutdown().await;

@@ -28,6 +28,7 @@ pub(crate) struct Metrics {
     pub(crate) client_ids: Level,
     pub(crate) sessions_away: Level,
     pub(crate) followers: Level,
+    pub(crate) outbound_bytes: Level,
     pub(crate) queued_bytes: Level,
     pub(crate) connect_rate_addresses: Level,
     pub(crate) lookups_cached: Level,
@@ -143,6 +144,7 @@ pub(crate) struct Limits {
     pub(crate) lookups: Counter,
     pub(crate) guesses: Counter,
     pub(crate) mailbox: Counter,
+    pub(crate) outbound: Counter,
     pub(crate) descriptors: Counter,
     pub(crate) filters: Counter,
     /// Times that a client was not read for a while.
@@ -218,6 +220,7 @@ impl Metrics {
             client_ids: b.level("client_ids", "Client ids that are held"),
             sessions_away: b.level("sessions_away", "Sessions that are kept while their clients are away"),
             followers: b.level("followers", "Administrators who follow what clients of this node publish"),
+            outbound_bytes: b.level("outbound_bytes", "Memory of the messages queued for connected clients"),
             queued_bytes: b.level("queued_bytes", "Bytes of messages that wait for clients that are away"),
             connect_rate_addresses: b
                 .level("connect_rate_addresses", "Addresses whose connect rate is remembered"),
@@ -354,6 +357,7 @@ impl Limits {
             lookups: limits.of("lookups"),
             guesses: limits.of("guesses"),
             mailbox: limits.of("mailbox"),
+            outbound: limits.of("outbound"),
             descriptors: limits.of("descriptors"),
             filters: limits.of("filters"),
             publish_rate: limits.of("publish_rate"),

@@ -1,6 +1,6 @@
 //! Puts the parts of a broker node together.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use revoq_credentials::NodeId;
@@ -102,6 +102,7 @@ impl Node {
             sessions: sessions.clone(),
             session_config,
             metrics: metrics.clone(),
+            shed_at: AtomicU64::new(0),
             tasks: TaskTracker::new(),
         };
         let (server, tickets, unopened) = (Arc::new(server), Arc::default(), Arc::default());
@@ -164,6 +165,7 @@ impl Node {
         metrics.client_ids.set(held as u64);
         metrics.sessions_away.set(away as u64);
         metrics.queued_bytes.set(self.router.queued() as u64);
+        metrics.outbound_bytes.set(self.server.session_config.backlog.bytes() as u64);
         metrics.followers.set(self.router.taps().len() as u64);
         metrics.connect_rate_addresses.set(self.server.slots.rated() as u64);
         metrics.lookups_cached.set(access.lookups.cached() as u64);
@@ -188,6 +190,7 @@ fn session_config(limits: &Limits) -> revoq_session::Config {
     revoq_session::Config {
         packet_size_max: limits.packet_size_max,
         connect_timeout_ms: duration_millis(limits.connect_timeout),
+        backlog: revoq_session::Backlog::new(limits.outbound_bytes_max),
         ..limits.session.clone()
     }
 }

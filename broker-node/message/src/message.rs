@@ -1,6 +1,7 @@
 //! Published messages.
 
 use std::borrow::Cow;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -28,6 +29,8 @@ pub struct Message {
     packets: [OnceLock<Option<Box<EncodedPublish>>>; 6],
     /// A detached copy, created when the message is first queued.
     detached: OnceLock<Arc<Message>>,
+    /// The number of outbound queues that hold it.
+    queues: AtomicU32,
 }
 
 /// The state of a message's expiry interval (MQTT 3.3.2.3.3).
@@ -70,6 +73,7 @@ impl Message {
             is_detached: false,
             packets: [const { OnceLock::new() }; 6],
             detached: OnceLock::new(),
+            queues: AtomicU32::new(0),
         }
     }
 
@@ -113,6 +117,18 @@ impl Message {
     pub fn size(&self) -> usize {
         let publish = &self.publish;
         publish.topic.len() + publish.properties.forwarded.bytes().len() + publish.payload.len()
+    }
+
+    /// Records that an outbound queue holds the message. Returns `true` if no other does.
+    #[inline]
+    pub fn enter_queue(&self) -> bool {
+        self.queues.fetch_add(1, Ordering::Relaxed) == 0
+    }
+
+    /// Undoes [`Message::enter_queue`]. Returns `true` if no queue holds the message any longer.
+    #[inline]
+    pub fn leave_queue(&self) -> bool {
+        self.queues.fetch_sub(1, Ordering::Relaxed) == 1
     }
 
     /// Returns a copy whose expiry interval starts at `now`, as if it had been received then.

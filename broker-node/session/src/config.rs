@@ -2,6 +2,8 @@
 
 use revoq_mqtt::{QoS, ReasonCode, Text};
 
+use crate::Backlog;
+
 /// The limits and capabilities of a session. Every buffer, queue and map that a client can grow is bounded by
 /// one of these fields, and each field documents what happens at its limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +62,8 @@ pub struct Config {
     pub queue_max: usize,
     /// The maximum total size in bytes of the topics, properties and payloads in that queue.
     pub queue_bytes_max: usize,
+    /// Counts the memory of those queues, for all connected clients together.
+    pub backlog: Backlog,
     /// The high-water mark of the write buffer, in bytes. Messages are queued once the buffer reaches it, and
     /// reading pauses once unsent responses reach it. The buffer never holds more than twice this value plus
     /// one message.
@@ -115,8 +119,9 @@ impl Default for Config {
             subscriptions_max: 1_000,
             requests_max: 16,
             inflight_max: 1024,
-            queue_max: 10_000,
+            queue_max: 100_000,
             queue_bytes_max: 8 * 1024 * 1024,
+            backlog: Backlog::new(usize::MAX),
             write_bytes_high: 64 * 1024,
             retain_available: true,
             shared_subscription_available: true,

@@ -7,6 +7,7 @@
 
 mod acks;
 mod aliases;
+mod backlog;
 mod config;
 mod error;
 mod maps;
@@ -17,6 +18,7 @@ mod session;
 mod state;
 
 pub use acks::PublishToken;
+pub use backlog::Backlog;
 pub use config::Config;
 pub use error::Error;
 pub use maps::meant_will;

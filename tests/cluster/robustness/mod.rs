@@ -1,6 +1,7 @@
 //! Peers that mean no good, against a running broker process: it goes on serving others, its memory stays bounded, and
 //! each gets the reason code or the close that the standard asks for, counted.
 
+mod bursts;
 mod carriers;
 mod limits;
 mod readers;

@@ -51,6 +51,7 @@ pub(super) const LIMITS: &[Key] = &[
     limit!(sessions_away_max, positive, "Sessions of clients that are away"),
     limit!(queue_messages_max => session.queue_max, positive, "Messages that wait in one session"),
     limit!(queue_bytes_max => session.queue_bytes_max, positive, "Bytes of messages that wait in one session"),
+    limit!(outbound_bytes_max, positive, "Memory of the messages queued for all connected clients, in bytes"),
     limit!(queued_bytes_max, positive, "Bytes of messages that wait for all clients that are away"),
     limit!(retained_messages_max, positive, "Retained messages of one tenant"),
     limit!(retained_bytes_max, positive, "Bytes of retained messages of one tenant"),

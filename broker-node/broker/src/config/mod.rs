@@ -132,6 +132,9 @@ pub struct Limits {
     pub mailbox_messages_max: usize,
     /// The same in bytes of payload.
     pub mailbox_bytes_max: usize,
+    /// The memory of the messages queued for all connected clients, in bytes. Beyond it, the clients with the
+    /// largest queues are disconnected.
+    pub outbound_bytes_max: usize,
     /// Data streams of one connection over QUIC, 1 to [`revoq_session::DATA_STREAMS_MAX`]; the transport lets no more be opened.
     pub quic_streams_max: u32,
     /// Sessions of clients that are away; one more ends with its connection.
@@ -165,7 +168,7 @@ impl Default for Limits {
             handshake_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(10),
             packet_size_max: 1024 * 1024,
-            mailbox_messages_max: 1000,
+            mailbox_messages_max: 100_000,
             mailbox_bytes_max: 4 * 1024 * 1024,
             session: revoq_session::Config {
                 authentication_methods: &[crate::scram::METHOD],
@@ -174,6 +177,7 @@ impl Default for Limits {
             },
             quic_streams_max: 16,
             sessions_away_max: 1_000_000,
+            outbound_bytes_max: 1024 * 1024 * 1024,
             queued_bytes_max: 1024 * 1024 * 1024,
             retained_messages_max: 1_000_000,
             retained_bytes_max: 256 * 1024 * 1024,

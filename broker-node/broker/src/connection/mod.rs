@@ -3,6 +3,7 @@
 mod admission;
 mod answers;
 mod authenticate;
+mod backlog;
 mod close;
 mod introduce;
 mod last_words;
@@ -18,6 +19,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
@@ -46,6 +48,8 @@ pub(crate) struct Server {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) session_config: Arc<revoq_session::Config>,
     pub(crate) metrics: Arc<Metrics>,
+    /// When the node last looked for slow clients to disconnect, in milliseconds on the boot clock.
+    pub(crate) shed_at: AtomicU64,
     /// Tracks one task per connection and one per listener.
     pub(crate) tasks: TaskTracker,
 }

@@ -44,6 +44,7 @@ impl Connection {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         let polled = self.poll_rounds(cx);
         self.count_losses();
+        self.report_backlog();
         polled
     }
 

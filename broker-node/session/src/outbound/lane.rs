@@ -16,7 +16,7 @@ pub(crate) struct Lane {
     /// Used only on the control stream, because clients disagree on whether an alias is per stream or per
     /// connection.
     pub(super) aliases: Aliases,
-    pub(super) queue: Queue,
+    pub(crate) queue: Queue,
     /// The bytes of responses appended since the buffer was last seen empty. This is the buffering that the
     /// client itself causes.
     pub(super) answer_bytes: usize,

@@ -99,6 +99,7 @@ impl Outbound {
     pub(crate) fn take(&mut self) -> (Vec<InFlight>, Queue) {
         self.lane.queue.drop_at_most_once();
         self.give_back_all();
+        self.lane.queue.release();
         (std::mem::take(&mut self.window).into_in_flight(), std::mem::take(&mut self.lane.queue))
     }
 
@@ -130,6 +131,7 @@ impl Outbound {
 
     /// Enforces the queue limits after messages have been moved from a closed stream.
     pub(crate) fn check_queue(&mut self, config: &Config) -> Result<(), Error> {
+        self.lane.queue.charge_to(&config.backlog);
         self.counters.dropped_queue_full += self.lane.queue.shorten(config);
         if self.lane.queue.exceeds(config) {
             return Err(Error::QueueFull { messages: config.queue_max, bytes: config.queue_bytes_max });
@@ -140,6 +142,12 @@ impl Outbound {
     #[inline]
     pub(crate) fn buffer(&mut self) -> &mut BytesMut {
         &mut self.lane.buffer
+    }
+
+    /// The memory of the current stream's queue, as in [`Queue::memory`].
+    #[inline]
+    pub(crate) fn queue_memory(&self) -> usize {
+        self.lane.queue.memory()
     }
 
     /// Whether the first unsent packet has this type.
@@ -235,10 +243,14 @@ impl Outbound {
             // Start tracking updates for the log.
             self.log();
         }
+        self.lane.queue.charge_to(&config.backlog);
         match self.lane.queue.offer(delivery.waiting(), config) {
             Offered::Queued { dropped } => self.counters.dropped_queue_full += dropped,
-            Offered::Dropped => self.counters.dropped_queue_full += 1,
-            Offered::Full => {
+            Offered::Full { dropped } if delivery.qos() == QoS::AtMostOnce => {
+                self.counters.dropped_queue_full += dropped + 1;
+            }
+            Offered::Full { dropped } => {
+                self.counters.dropped_queue_full += dropped;
                 return Err(Error::QueueFull { messages: config.queue_max, bytes: config.queue_bytes_max });
             }
         }

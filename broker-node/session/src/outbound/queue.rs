@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use revoq_mqtt::{PacketId, QoS};
 
-use crate::{Config, Delivery, Tick};
+use crate::backlog::unshared_cost;
+use crate::{Backlog, Config, Delivery, Tick};
 
 /// The capacity to which a queue shrinks when it is empty.
 const CAPACITY_KEPT: usize = 32;
@@ -20,8 +21,36 @@ pub(crate) struct Queue {
     /// A separate QoS 2 queue, created for the first stored QoS 2 message. Such a message waits for a
     /// response from the log, and must not block QoS 1.
     exactly_once: Option<Box<ExactlyOnce>>,
-    bytes: usize,
+    usage: Usage,
     next: u64,
+    /// Whether a QoS 1 or 2 message may have an expiry interval. Spares a full queue the search.
+    may_expire: bool,
+}
+
+/// The size of the queued messages.
+#[derive(Debug, Default)]
+struct Usage {
+    bytes: usize,
+    /// The backlog to which the messages are charged. `None` while the client is offline.
+    backlog: Option<Backlog>,
+}
+
+impl Usage {
+    #[inline]
+    fn add(&mut self, delivery: &Delivery) {
+        self.bytes += delivery.message().size();
+        if let Some(backlog) = &self.backlog {
+            backlog.charge(delivery.message());
+        }
+    }
+
+    #[inline]
+    fn remove(&mut self, delivery: &Delivery) {
+        self.bytes -= delivery.message().size();
+        if let Some(backlog) = &self.backlog {
+            backlog.release(delivery.message());
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -49,10 +78,8 @@ struct Queued {
 pub(crate) enum Offered {
     /// The message was queued, after `dropped` older QoS 0 messages were evicted.
     Queued { dropped: u64 },
-    /// There was no room for a QoS 0 message.
-    Dropped,
-    /// There was no room for a QoS 1 or 2 message.
-    Full,
+    /// There was no room for the message, even after `dropped` QoS 0 messages were evicted.
+    Full { dropped: u64 },
 }
 
 impl Queue {
@@ -69,7 +96,34 @@ impl Queue {
 
     /// The total size of the topics, properties and payloads, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.usage.bytes
+    }
+
+    /// The memory of the queued messages, as if no other queue held them.
+    #[inline]
+    pub(crate) fn memory(&self) -> usize {
+        unshared_cost(self.len(), self.usage.bytes)
+    }
+
+    /// Charges the current and all future messages to `backlog`, unless that was already done.
+    #[inline]
+    pub(crate) fn charge_to(&mut self, backlog: &Backlog) {
+        if self.usage.backlog.is_none() {
+            self.deliveries().for_each(|delivery| backlog.charge(delivery.message()));
+            self.usage.backlog = Some(backlog.clone());
+        }
+    }
+
+    /// Undoes [`Queue::charge_to`].
+    pub(crate) fn release(&mut self) {
+        if let Some(backlog) = self.usage.backlog.take() {
+            self.deliveries().for_each(|delivery| backlog.release(delivery.message()));
+        }
+    }
+
+    fn deliveries(&self) -> impl Iterator<Item = &Delivery> {
+        let named = self.exactly_once.iter().flat_map(|queue| &queue.waiting).map(|entry| &entry.queued);
+        self.at_most_once.iter().chain(&self.at_least_once).chain(named).map(|queued| &queued.delivery)
     }
 
     /// Drops all QoS 0 messages, which do not outlive the connection.
@@ -79,12 +133,17 @@ impl Queue {
 
     /// Drops expired messages ([MQTT-3.3.2-5]), and returns their number.
     pub(crate) fn drop_expired(&mut self, now: Tick) -> usize {
+        if !std::mem::take(&mut self.may_expire) {
+            return 0;
+        }
         let before = self.guaranteed();
-        let bytes = &mut self.bytes;
-        let mut may_stay = |queued: &Queued| {
-            let is_expired = queued.delivery.message().is_expired(now);
-            *bytes -= if is_expired { queued.delivery.message().size() } else { 0 };
-            !is_expired
+        let mut may_stay = |Queued { delivery, .. }: &Queued| {
+            if delivery.message().is_expired(now) {
+                self.usage.remove(delivery);
+                return false;
+            }
+            self.may_expire |= delivery.message().properties().expiry_s.is_some();
+            true
         };
         self.at_least_once.retain(&mut may_stay);
         if let Some(queue) = &mut self.exactly_once {
@@ -104,28 +163,31 @@ impl Queue {
         }
     }
 
-    /// Whether a QoS 1 or 2 message would be accepted, evicting QoS 0 messages if necessary.
+    /// Whether a stored QoS 1 or 2 message should be queued now, evicting QoS 0 messages if necessary.
     pub(crate) fn would_take(&self, delivery: &Delivery, config: &Config) -> bool {
         let size = delivery.message().size();
-        if self.guaranteed() == 0 || self.has_room(size, config) {
+        if self.guaranteed() == 0 {
+            return true;
+        }
+        if !config.backlog.has_room_for_stored() {
+            return false;
+        }
+        if self.has_room(size, config) {
             return true;
         }
         let dropped: usize = self.at_most_once.iter().map(|queued| queued.delivery.message().size()).sum();
         self.guaranteed() < config.queue_max
-            && (self.bytes - dropped).saturating_add(size) <= config.queue_bytes_max
+            && (self.usage.bytes - dropped).saturating_add(size) <= config.queue_bytes_max
     }
 
     pub(crate) fn offer(&mut self, delivery: Delivery, config: &Config) -> Offered {
         let size = delivery.message().size();
         let mut dropped = 0;
         while !self.has_room(size, config) {
-            if self.drop_oldest() {
-                dropped += 1;
-            } else if delivery.qos() == QoS::AtMostOnce {
-                return Offered::Dropped;
-            } else {
-                return Offered::Full;
+            if !self.drop_oldest() {
+                return Offered::Full { dropped };
             }
+            dropped += 1;
         }
         self.push(delivery, None);
         Offered::Queued { dropped }
@@ -139,6 +201,7 @@ impl Queue {
     ) -> (Vec<Delivery>, Vec<PacketId>) {
         let (mut taken, mut packet_ids) = (Vec::new(), Vec::new());
         let mut before = std::mem::take(self);
+        self.usage.backlog.clone_from(&before.usage.backlog);
         while let Some((delivery, packet_id)) = before.pop_any() {
             if may_have(&delivery) {
                 self.push(delivery, packet_id);
@@ -188,7 +251,8 @@ impl Queue {
     }
 
     fn push(&mut self, delivery: Delivery, packet_id: Option<PacketId>) {
-        self.bytes += delivery.message().size();
+        self.usage.add(&delivery);
+        self.may_expire |= delivery.message().properties().expiry_s.is_some();
         self.next += 1;
         let queued = Queued { sequence: self.next, delivery };
         match queued.delivery.qos() {
@@ -212,7 +276,7 @@ impl Queue {
 
     /// Whether the queue exceeds its limits. A single message is always allowed.
     pub(crate) fn exceeds(&self, config: &Config) -> bool {
-        self.len() > 1 && (self.len() > config.queue_max || self.bytes > config.queue_bytes_max)
+        self.len() > 1 && (self.len() > config.queue_max || self.usage.bytes > config.queue_bytes_max)
     }
 
     /// Removes the oldest message that may be sent now, and returns it with its reserved packet identifier.
@@ -247,7 +311,7 @@ impl Queue {
             && guaranteed.into_iter().chain(best_effort).all(|other| entry.queued.sequence < other)
         {
             let Named { queued, packet_id } = queue.pop()?;
-            self.bytes -= queued.delivery.message().size();
+            self.usage.remove(&queued.delivery);
             return Some((queued.delivery, packet_id));
         }
         let from = match (guaranteed, best_effort) {
@@ -257,7 +321,7 @@ impl Queue {
             (_, Some(_)) => &mut self.at_most_once,
         };
         let delivery = take(from)?;
-        self.bytes -= delivery.message().size();
+        self.usage.remove(&delivery);
         Some((delivery, None))
     }
 
@@ -265,15 +329,22 @@ impl Queue {
     /// sent.
     fn has_room(&self, size: usize, config: &Config) -> bool {
         self.len() == 0
-            || (self.len() < config.queue_max && self.bytes.saturating_add(size) <= config.queue_bytes_max)
+            || (self.len() < config.queue_max
+                && self.usage.bytes.saturating_add(size) <= config.queue_bytes_max)
     }
 
     fn drop_oldest(&mut self) -> bool {
         let dropped = take(&mut self.at_most_once);
         if let Some(delivery) = &dropped {
-            self.bytes -= delivery.message().size();
+            self.usage.remove(delivery);
         }
         dropped.is_some()
+    }
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.release();
     }
 }
 

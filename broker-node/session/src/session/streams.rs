@@ -90,6 +90,14 @@ impl Session {
         rest
     }
 
+    /// The memory of the messages queued on all streams, in bytes, as if no other client shared them.
+    #[inline]
+    pub fn queue_memory(&self) -> usize {
+        let State::Connected(connected) = &self.state else { return 0 };
+        let streams = connected.streams.iter().flat_map(|streams| &streams.open);
+        self.core.outbound.queue_memory() + streams.map(|stream| stream.lane.queue.memory()).sum::<usize>()
+    }
+
     /// Makes `stream` the current stream. If it is not open, returns false and leaves the control stream
     /// current.
     #[inline]

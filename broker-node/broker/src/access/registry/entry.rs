@@ -1,7 +1,7 @@
 //! What the node knows of one connection from CONNECT on.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use revoq_credentials::{Keeping, Millis, Principal};
 use revoq_mqtt::{ClientId, Version};
@@ -55,6 +55,8 @@ pub(crate) struct Entry {
     pub(crate) keeping: Keeping,
     pub(crate) gate: Gate,
     pub(crate) mailbox: Mailbox,
+    /// The memory of its session's queue, in bytes, as last reported by the connection.
+    pub(crate) queue_memory: AtomicUsize,
     /// Set when the verdict allowed it. What was never let in is not counted as cut.
     admitted: AtomicBool,
 }
@@ -88,6 +90,7 @@ impl Entry {
             keeping,
             gate: Gate::default(),
             mailbox: Mailbox::default(),
+            queue_memory: AtomicUsize::new(0),
             admitted: AtomicBool::new(false),
         }
     }

@@ -1,0 +1,67 @@
+//! Enforces `outbound_bytes_max` by disconnecting the clients with the largest queues. Clients that keep up
+//! are not affected.
+
+use std::cmp::Reverse;
+use std::sync::atomic::Ordering;
+
+use super::{Connection, Server};
+use crate::access::Shut;
+use crate::clock;
+
+/// The minimum time between two searches of the registry, in milliseconds.
+const SHED_INTERVAL_MS: u64 = 20;
+/// A search frees this part of the limit in addition to the excess, so that the next is not due at once.
+const HEADROOM_PART: usize = 8;
+
+impl Connection {
+    /// Publishes the size of this client's queue. If it has grown, checks the node's limit.
+    #[inline]
+    pub(super) fn report_backlog(&self) {
+        let Some(attached) = &self.attached else { return };
+        let reported = &attached.registered.entry().queue_memory;
+        let (before, now) = (reported.load(Ordering::Relaxed), self.session.queue_memory());
+        if now != before {
+            reported.store(now, Ordering::Relaxed);
+        }
+        let backlog = &self.server.session_config.backlog;
+        if now > before && backlog.bytes() > backlog.bytes_max() {
+            self.server.shed();
+        }
+    }
+}
+
+impl Server {
+    #[cold]
+    fn shed(&self) {
+        let now = clock::now().boot;
+        let claim = |last: u64| (now >= last + SHED_INTERVAL_MS).then_some(now);
+        if self.shed_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_err() {
+            return;
+        }
+        let mut queues = Vec::new();
+        self.access.registry.each(|entry| match entry.queue_memory.load(Ordering::Relaxed) {
+            0 => {}
+            bytes => queues.push((bytes, entry.clone())),
+        });
+        // Connections that are already closing come first, because their memory is about to be freed.
+        queues.sort_by_cached_key(|(bytes, entry)| (entry.gate.is_open(), Reverse(*bytes)));
+        let backlog = &self.session_config.backlog;
+        let target = backlog.bytes_max() - backlog.bytes_max() / HEADROOM_PART;
+        let (mut excess, mut disconnected) = (backlog.bytes().saturating_sub(target), 0);
+        for (bytes, entry) in queues {
+            if excess == 0 {
+                break;
+            }
+            excess = excess.saturating_sub(bytes);
+            disconnected += u64::from(entry.cut(Shut::TooSlow));
+        }
+        if disconnected > 0 {
+            self.metrics.cuts.of(Shut::TooSlow).inc_by(disconnected);
+            self.metrics.limits.outbound.inc_by(disconnected);
+            tracing::warn!(
+                disconnected,
+                "outbound_bytes_max is exceeded: disconnected the clients with the largest queues"
+            );
+        }
+    }
+}

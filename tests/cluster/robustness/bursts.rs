@@ -1,0 +1,92 @@
+//! Clean-session subscribers that pause: a burst is absorbed, and the node's limit falls on those that do not read.
+
+use std::ops::Range;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use revoq_mqtt::{Ack, Packet, QoS, ReasonCode, Version};
+use revoq_tests::link::Link;
+use revoq_tests::{Fleet, until};
+
+use super::{WITHIN, connected, fleet, next, publish, refused, subscribe, tcp};
+
+const OUTBOUND_BYTES: &str = "revoq_broker_outbound_bytes";
+/// PUBLISH packets in flight, below the broker's Receive Maximum.
+const WINDOW: usize = 200;
+
+async fn subscriber(fleet: &Fleet, client_id: &str, version: Version, topic: &str) -> Result<Link> {
+    let mut link = connected(&tcp(fleet), version, client_id).await?;
+    subscribe(&mut link, &[topic], QoS::AtLeastOnce).await?;
+    Ok(link)
+}
+
+/// Publishes numbered QoS 1 messages of `size` bytes, and waits for their acknowledgements.
+async fn publish_all(link: &mut Link, topic: &str, numbers: Range<u32>, size: usize) -> Result<()> {
+    for window in numbers.collect::<Vec<_>>().chunks(WINDOW) {
+        let mut packets = Vec::new();
+        for (id, number) in (1..).zip(window) {
+            let mut payload = number.to_be_bytes().to_vec();
+            payload.resize(size, b'.');
+            packets.push(Packet::Publish(publish(topic, QoS::AtLeastOnce, id, Bytes::from(payload))?));
+        }
+        link.send(&packets).await?;
+        for _ in window {
+            let packet = next(link).await?;
+            ensure!(matches!(&packet, Packet::PubAck(ack) if !ack.reason.is_error()), "{packet:?}");
+        }
+    }
+    Ok(())
+}
+
+async fn receive_all(link: &mut Link, numbers: Range<u32>) -> Result<()> {
+    for expected in numbers {
+        let packet = next(link).await.with_context(|| format!("message {expected}"))?;
+        let Packet::Publish(publish) = packet else { bail!("{packet:?} instead of message {expected}") };
+        ensure!(publish.payload.starts_with(&expected.to_be_bytes()), "message {expected} is out of order");
+        let id = publish.packet_id.context("QoS 1")?;
+        link.send(&[Packet::PubAck(Ack::new(id, ReasonCode::Success))]).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for_empty_queues(fleet: &Fleet) -> Result<()> {
+    let is_empty = || async { Ok((fleet.metric(0, OUTBOUND_BYTES, "").await? < 1.0).then_some(())) };
+    until("no queue holds memory", WITHIN, is_empty).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscriber_that_pauses_during_20000_messages_receives_them_all() -> Result<()> {
+    let fleet = fleet(Vec::new()).await?;
+    let mut paused = Vec::new();
+    for (client_id, version) in [("v311", Version::V311), ("v5", Version::V5)] {
+        paused.push(subscriber(&fleet, client_id, version, "burst").await?);
+    }
+    let mut publisher = connected(&tcp(&fleet), Version::V5, "publisher").await?;
+    publish_all(&mut publisher, "burst", 0..20_000, 100).await?;
+    for link in &mut paused {
+        receive_all(link, 0..20_000).await?;
+    }
+    wait_for_empty_queues(&fleet).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_limit_of_the_node_disconnects_the_largest_queue_and_counts_shared_messages_once() -> Result<()> {
+    let limits = vec![("REVOQ_BROKER_OUTBOUND_BYTES_MAX", "4194304"), ("REVOQ_BROKER_INFLIGHT_MAX", "1")];
+    let fleet = fleet(limits).await?;
+    let mut publisher = connected(&tcp(&fleet), Version::V5, "publisher").await?;
+    // Ten queues of 1 MB fit, because they hold the same messages.
+    let mut paused = Vec::new();
+    for n in 0..10 {
+        paused.push(subscriber(&fleet, &format!("paused-{n}"), Version::V5, "firmware").await?);
+    }
+    publish_all(&mut publisher, "firmware", 0..100, 10_000).await?;
+    let mut stalled = subscriber(&fleet, "stalled", Version::V5, "camera").await?;
+    // This is below the limit per client.
+    publish_all(&mut publisher, "camera", 0..350, 10_000).await?;
+    super::ended(&mut stalled, Some(ReasonCode::QuotaExceeded)).await?;
+    for link in &mut paused {
+        receive_all(link, 0..100).await?;
+    }
+    ensure!((refused(&fleet, "outbound").await? - 1.0).abs() < 0.5, "exactly one client is disconnected");
+    wait_for_empty_queues(&fleet).await
+}
