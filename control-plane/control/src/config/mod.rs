@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::http::uri::Authority;
 use revoq_credentials::{NodeName, duration};
 use revoq_proto::client::check_address;
-use revoq_proto::listen::everywhere;
+use revoq_proto::listen::{everywhere, present};
 use revoq_proto::secret::Secret;
 
 use crate::error::Error;
@@ -130,7 +130,11 @@ pub struct Limits {
     pub connections: usize,
     /// TLS handshakes in flight; more are dropped.
     pub handshakes: usize,
-    /// Log entries between two snapshots.
+    /// The memory limit in bytes, to which caches and buffers are sized. `None` detects it.
+    pub memory: Option<usize>,
+    /// Bytes of Raft log between two compactions. `None` derives it from the size of the disk.
+    pub log_bytes: Option<u64>,
+    /// Raft log entries between two compactions.
     pub snapshot_logs: u64,
     /// Change rows kept for watchers that resume.
     pub changes_kept: u64,
@@ -143,6 +147,8 @@ impl Default for Limits {
         Limits {
             connections: 8_192,
             handshakes: 512,
+            memory: None,
+            log_bytes: None,
             snapshot_logs: 20_000,
             changes_kept: 100_000,
             changes_in_memory: 16_384,
@@ -295,6 +301,8 @@ impl Config {
             "timings.drain" => time(value).map(|time| self.timings.drain = time),
             "limits.connections" => count(value).map(|n| self.limits.connections = n),
             "limits.handshakes" => count(value).map(|n| self.limits.handshakes = n),
+            "limits.memory" => size(value, 128).map(|n| self.limits.memory = Some(n)),
+            "limits.log_bytes" => size(value, 1).map(|n| self.limits.log_bytes = Some(n as u64)),
             "limits.snapshot_logs" => count(value).map(|n| self.limits.snapshot_logs = n as u64),
             "limits.changes_kept" => count(value).map(|n| self.limits.changes_kept = n as u64),
             "limits.changes_in_memory" => count(value).map(|n| self.limits.changes_in_memory = n),
@@ -322,8 +330,10 @@ fn text(error: impl ToString) -> String {
     error.to_string()
 }
 
+/// Parses a listen address. `[::]` becomes `0.0.0.0` if the kernel has no IPv6.
 fn socket(value: &str) -> Result<SocketAddr, String> {
-    value.parse().map_err(|_| "expected an IP address and a port, for example 10.0.0.7:9440".to_owned())
+    let expected = "expected an IP address and a port, for example 10.0.0.7:9440";
+    value.parse().map(present).map_err(|_| expected.to_owned())
 }
 
 fn file(value: &str) -> Result<PathBuf, String> {
@@ -370,6 +380,16 @@ fn time(value: &str) -> Result<Duration, String> {
     let time = duration::parse(value)?;
     let range = Duration::from_millis(1)..=Duration::from_secs(3_600);
     if range.contains(&time) { Ok(time) } else { Err("expected a duration from 1ms to 1h".to_owned()) }
+}
+
+/// Parses a size of at least `mebibytes_min` MiB.
+fn size(value: &str, mebibytes_min: usize) -> Result<usize, String> {
+    let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
+    let unit = units.into_iter().find_map(|(unit, bytes)| Some((value.strip_suffix(unit)?, bytes)));
+    let (number, unit): (&str, usize) = unit.unwrap_or((value, 1));
+    let bytes = number.trim().parse::<usize>().ok().and_then(|number| number.checked_mul(unit));
+    let expected = || format!("expected a size of at least {mebibytes_min}MiB, in bytes, KiB, MiB or GiB");
+    bytes.filter(|bytes| *bytes >= mebibytes_min << 20).ok_or_else(expected)
 }
 
 fn count(value: &str) -> Result<usize, String> {
