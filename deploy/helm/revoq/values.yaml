@@ -5,94 +5,127 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# A Secret of your own with the keys `replicas` and `brokers`, each at least 32 random characters. Without it the chart makes
-# one and keeps it. Tools that render the chart without asking the cluster, such as Argo CD, need one of your own.
+# Your own Secret with the keys `replicas` and `brokers`, each at least 32 random characters. Without it, the chart generates
+# one, which survives upgrades and `helm uninstall`. Required with tools that only render the chart, such as Argo CD.
 existingSecret: ""
 
 # The control plane.
 control:
   # 1, 3 or 5.
   replicas: 3
-  # An upgrade tells the cluster first how many replicas there are to be. Tools that don't tell an upgrade from an installation, such as
-  # Argo CD, need `false`.
+  # When `replicas` changes, a hook updates the cluster's membership before pods are added or removed. Set it to `false`
+  # with tools that cannot tell an upgrade from an installation, such as Argo CD.
   resize: true
+  # Makes a pod ready without waiting for the message log. Set it only while you repair a message log that has no quorum:
+  # a rollout then no longer waits for a replica to copy the messages.
+  readinessIgnoresMessages: false
   storage:
+    # To change it after the installation, see docs/operations/kubernetes.md#grow-the-volumes.
     size: 10Gi
     # Default: the cluster's default class.
     class: ""
-  # A file on `backup.claim`, such as revoq/2026-01-01T00-00-00.000Z.backup: replicas without data found the cluster from it.
+  # A backup file on `backup.claim`, such as revoq/2026-01-01T00-00-00.000Z.backup. Replicas without data bootstrap the
+  # cluster from it.
   restore: ""
-  # The web console, and the REST API for programs.
+  # The web console and the REST API.
   web:
-    # A Secret of type kubernetes.io/tls with a server certificate that they trust. With it the Service `…-web` is there, at port 443.
+    # A Secret of type kubernetes.io/tls with the server certificate. Enables the Service RELEASE-web on port 443.
     tlsSecret: ""
-    # Names under which browsers reach the console, such as revoq.example.com:443.
+    # The console's host names, such as revoq.example.com:443.
     hosts: []
+  # A replica fits its caches and buffers to the memory limit.
   resources:
     requests: {cpu: 250m, memory: 256Mi}
     limits: {memory: 1Gi}
-  # Further settings of revoq-control by their keys, such as `timings.drain: 1s`.
+  # Configuration keys of revoq-control, such as `timings.drain: 1s`. They take precedence over the chart's own.
   settings: {}
-  # Further fields of the pods' spec, such as nodeSelector, tolerations and priorityClassName.
+  podAnnotations: {}
+  podLabels: {}
+  # Fields of the pod spec, such as nodeSelector, tolerations and securityContext. Each replaces the chart's field of the
+  # same name, except that `containers` and `volumes` are appended and `dnsConfig` is merged.
   podSpec: {}
 
 # The broker nodes, to which clients connect.
 broker:
   replicas: 2
-  # Above `replicas`: an autoscaler keeps the number between the two, so that the nodes use `cpuTarget` percent of the
-  # processor time that they request. When there are too many, one ends every 5 minutes.
+  # If greater than `replicas`, an autoscaler keeps the number of nodes between the two, so that they use `cpuTarget`
+  # percent of their CPU request.
   replicasMax: 0
   cpuTarget: 70
-  # The autoscaler also keeps the nodes below so many connected sessions on average; 0: it doesn't look at them. It needs the
-  # metric revoq_broker_sessions of the pods, for example from the Prometheus adapter.
+  # The autoscaler's target for the average number of connected sessions per node; 0 disables it. Requires the pod metric
+  # revoq_broker_sessions, for example from the Prometheus adapter.
   sessionsTarget: 0
-  # A node that is to end sends its clients away evenly in this time.
+  # A terminating node disconnects its clients evenly over this time.
   drainSeconds: 30
-  # DNS names and IP addresses that clients connect to from outside of Kubernetes. The server certificate is issued for them.
+  # The DNS names and IP addresses that clients outside Kubernetes connect to. The server certificate is issued for them.
   names: []
-  # A Secret of type kubernetes.io/tls with a server certificate of your own.
+  # A Secret of type kubernetes.io/tls with your own server certificate.
   tlsSecret: ""
-  # Or cert-manager issues one for `names`, or without any for those of the Service. Its issuer, such as
-  # {kind: ClusterIssuer, name: letsencrypt}.
+  # Or a cert-manager issuer, such as {kind: ClusterIssuer, name: letsencrypt}. The certificate is issued for `names` or,
+  # if there are none, for the names of the Service.
   certManager: {}
   service:
     type: ClusterIP
     annotations: {}
-    # Further fields of its spec, such as externalTrafficPolicy, loadBalancerClass and ipFamilyPolicy.
+    # Fields of the Service's spec other than `selector` and `ports`, such as externalTrafficPolicy and loadBalancerClass.
     spec: {}
-    # The Service's port for each protocol that is served: tls, tcp, wss, ws or quic.
+    # The Service's port for each enabled protocol: tls, tcp, wss, ws or quic.
     ports:
       tls: 8883
-  # A second Service, for a load balancer that speaks the PROXY protocol. It is there if it has a port: tls, tcp, wss or ws.
-  # Let nobody else connect to it.
+  # A second Service, for a load balancer that uses the PROXY protocol. It is created if it has a port: tls, tcp, wss or
+  # ws. Allow only the load balancer to connect to it.
   proxyService:
     type: LoadBalancer
     annotations: {}
     spec: {}
     ports: {}
-  # A node lets in as many clients, and keeps as much for them, as fits into its memory limit.
+  # A node fits its connection limit and buffers to the memory limit.
   resources:
     requests: {cpu: 250m, memory: 256Mi}
     limits: {memory: 1Gi}
-  # Further settings of revoq-broker by their keys, such as `worker_threads: 2`.
+  # Configuration keys of revoq-broker, such as `worker_threads: 2`. They take precedence over the chart's own.
   settings: {}
+  podAnnotations: {}
+  podLabels: {}
+  # As `control.podSpec`.
   podSpec: {}
 
-# Backups of everything but messages, on a volume.
+# Scheduled backups to a volume.
 backup:
-  # When the audit log is written, such as "*/10 * * * *": what came after the last time is lost with the replicas. Default: never.
+  # When to save the audit log, such as "*/10 * * * *". If all replicas are lost, so are the changes since the last run.
+  # Default: never.
   schedule: ""
-  # A PersistentVolumeClaim of your own.
+  # Your own PersistentVolumeClaim.
   claim: ""
-  # The folder on it. After a restore, take another one.
+  # The directory on that volume. Choose a new one after a restore.
   folder: revoq
-  # How often a backup is written beside the audit log, and how many are kept.
+  # How often a run also writes a full backup, and how many of those are kept.
   every: 24h
   keep: 7
+  # Includes persistent sessions, their subscriptions and retained messages in full backups.
+  messages: false
+
+# The pods of the resize hook, the backup CronJob and `helm test`.
+jobs:
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 512Mi}
+  podAnnotations: {}
+  podLabels: {}
+  # As `control.podSpec`. The test pod runs beside the first replica, so it uses `control.podSpec` instead.
+  podSpec: {}
+
+# PodMonitors for the Prometheus Operator. They scrape the jobs revoq-control and revoq-broker, as the alerts expect.
+podMonitor:
+  enabled: false
+  # The labels by which your Prometheus selects PodMonitors, such as {release: kube-prometheus-stack}.
+  labels: {}
+  # Default: the scrape interval of Prometheus.
+  interval: ""
 
 networkPolicy:
   enabled: false
-  # Who may read metrics, as peers of a NetworkPolicy.
+  # The NetworkPolicy peers that may read metrics.
   metricsFrom: []
-  # Who may connect to `broker.proxyService`, likewise. Default: everybody.
+  # The NetworkPolicy peers that may connect to `broker.proxyService`. Default: all.
   proxyFrom: []

@@ -1,45 +1,48 @@
-{{- with .Values.backup }}
-{{- if and .schedule (not .claim) }}
+{{- define "revoq.backup-pod" -}}
+{{- $backup := .Values.backup -}}
+restartPolicy: Never
+containers:
+  - name: backup
+    {{- include "revoq.job-container" . | nindent 4 }}
+    command:
+      - revoqctl
+      {{- range splitList "," (include "revoq.replicas" (list .)) }}
+      - --endpoint={{ . }}
+      {{- end }}
+      - cluster
+      - backup
+      - --keep={{ $backup.keep }}
+      - --every={{ $backup.every }}
+      {{- if $backup.messages }}
+      - --messages
+      {{- end }}
+      - /backup/{{ $backup.folder }}
+    env:
+      - name: REVOQ_CONTROL_SECRET
+        valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: replicas}}
+    volumeMounts:
+      - {name: backup, mountPath: /backup}
+volumes:
+  - {name: backup, persistentVolumeClaim: {claimName: {{ $backup.claim }}}}
+{{- end }}
+
+{{- if .Values.backup.schedule }}
+{{- if not .Values.backup.claim }}
 {{- fail "backup.claim is needed with backup.schedule: the name of a PersistentVolumeClaim" }}
 {{- end }}
-{{- if .schedule }}
-apiVersion: {{ semverCompare ">=1.21-0" $.Capabilities.KubeVersion.Version | ternary "batch/v1" "batch/v1beta1" }}
+{{- $jobs := .Values.jobs | default dict }}
+apiVersion: {{ semverCompare ">=1.21-0" .Capabilities.KubeVersion.Version | ternary "batch/v1" "batch/v1beta1" }}
 kind: CronJob
 metadata:
-  name: {{ $.Release.Name }}-backup
-  labels: {{- include "revoq.labels" (list $ "backup") | nindent 4 }}
+  name: {{ .Release.Name }}-backup
+  labels: {{- include "revoq.labels" (list . "backup") | nindent 4 }}
 spec:
-  schedule: {{ .schedule | quote }}
+  schedule: {{ .Values.backup.schedule | quote }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
       backoffLimit: 2
       template:
-        metadata:
-          labels: {{- include "revoq.labels" (list $ "backup") | nindent 12 }}
-        spec:
-          {{- include "revoq.pod" (list $ "backup") | nindent 10 }}
-          restartPolicy: Never
-          containers:
-            - name: backup
-              image: {{ include "revoq.image" $ }}
-              command:
-                - revoqctl
-                {{- range splitList "," (include "revoq.replicas" (list $)) }}
-                - --endpoint={{ . }}
-                {{- end }}
-                - cluster
-                - backup
-                - --keep={{ .keep }}
-                - --every={{ .every }}
-                - /backup/{{ .folder }}
-              env:
-                - name: REVOQ_CONTROL_SECRET
-                  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" $ }}, key: replicas}}
-              securityContext: {{ include "revoq.container-security" $ }}
-              volumeMounts:
-                - {name: backup, mountPath: /backup}
-          volumes:
-            - {name: backup, persistentVolumeClaim: {claimName: {{ .claim }}}}
-{{- end }}
+        metadata: {{- include "revoq.pod-metadata" (list . "backup" $jobs) | nindent 10 }}
+        spec: {{- include "revoq.pod" (list . "backup" $jobs.podSpec (include "revoq.backup-pod" .)) | nindent 10 }}
 {{- end }}

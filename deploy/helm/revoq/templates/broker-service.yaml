@@ -13,10 +13,7 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ $service.type }}
-  {{- with $service.spec }}
-  {{- toYaml . | nindent 2 }}
-  {{- end }}
+  {{- merge (omit ($service.spec | default dict) "selector" "ports") (dict "type" $service.type) | toYaml | nindent 2 }}
   selector: {{- include "revoq.selector" (list $ "broker") | nindent 4 }}
   ports:
     {{- range $kind, $port := $service.ports }}
@@ -26,7 +23,7 @@ spec:
 {{- end }}
 {{- with .Values.broker.proxyService.ports }}
 {{- $listeners := include "revoq.listeners" $ | fromYaml }}
-# Listeners that demand the header of the PROXY protocol, beside those that don't.
+# Additional listeners that require a PROXY protocol header.
 apiVersion: v1
 kind: ConfigMap
 metadata:

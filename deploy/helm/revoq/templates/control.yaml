@@ -1,9 +1,14 @@
 {{- $name := printf "%s-control" .Release.Name }}
 {{- $labels := include "revoq.labels" (list . "control") }}
 {{- $selector := include "revoq.selector" (list . "control") }}
-{{- $replicas := include "revoq.replicas" (list . "named") }}
 {{- if gt (len .Release.Name) 44 }}
-{{- fail "the release's name is too long: Kubernetes makes pods of a StatefulSet only if it has up to 44 characters" }}
+{{- fail "the release name is too long for the pods of a StatefulSet: use at most 44 characters" }}
+{{- end }}
+{{- /* Kubernetes would reject the change too, but only after Helm has applied part of the upgrade. */}}
+{{- $size := .Values.control.storage.size }}
+{{- $deployedSize := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" "revoq/storage-size" $size }}
+{{- if ne $size $deployedSize }}
+{{- fail (printf "control.storage.size is %s in the StatefulSet %s, which cannot change it: follow docs/operations/kubernetes.md#grow-the-volumes" $deployedSize $name) }}
 {{- end }}
 apiVersion: v1
 kind: Service
@@ -12,7 +17,7 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   clusterIP: None
-  # Replicas are ready once they have found each other.
+  # Replicas must reach each other to become ready, and they serve revocations while the message log has no quorum.
   publishNotReadyAddresses: true
   selector: {{- $selector | nindent 4 }}
   ports:
@@ -36,6 +41,8 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- $labels | nindent 4 }}
+  annotations:
+    revoq/storage-size: {{ $size | quote }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.control.replicas }}
@@ -43,70 +50,8 @@ spec:
   selector:
     matchLabels: {{- $selector | nindent 6 }}
   template:
-    metadata:
-      labels: {{- $labels | nindent 8 }}
-    spec:
-      {{- include "revoq.pod" (list . "control") | nindent 6 }}
-      {{- merge (dict) .Values.control.podSpec (include "revoq.dns" . | fromYaml) | toYaml | nindent 6 }}
-      containers:
-        - name: control
-          image: {{ include "revoq.image" . }}
-          command: [revoq-control]
-          env:
-            - {name: REVOQ_CONTROL_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            - {name: REVOQ_CONTROL_DATA, value: /var/lib/revoq}
-            - {name: REVOQ_CONTROL_HTTP_LISTEN, value: "[::]:9441"}
-            - {name: REVOQ_CONTROL_REPLICAS, value: {{ $replicas | quote }}}
-            - name: REVOQ_CONTROL_SECRET
-              valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: replicas}}
-            - name: REVOQ_CONTROL_BROKER_SECRET
-              valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: brokers}}
-            # For revoqctl, with the rights of the replica.
-            - {name: REVOQ_CONTEXT, value: /var/lib/revoq}
-            {{- with .Values.control.restore }}
-            - {name: REVOQ_CONTROL_RESTORE, value: /backup/{{ . }}}
-            {{- end }}
-            {{- if .Values.control.web.tlsSecret }}
-            - {name: REVOQ_CONTROL_WEB_LISTEN, value: "[::]:9443"}
-            - {name: REVOQ_CONTROL_WEB_CERTIFICATE, value: /etc/revoq/tls.crt}
-            - {name: REVOQ_CONTROL_WEB_KEY, value: /etc/revoq/tls.key}
-            {{- end }}
-            {{- with .Values.control.web.hosts }}
-            - {name: REVOQ_CONTROL_CONSOLE_HOSTS, value: {{ join "," . | quote }}}
-            {{- end }}
-            {{- with include "revoq.settings" (list . "control") }}
-            {{- . | nindent 12 }}
-            {{- end }}
-          ports:
-            - {name: grpc, containerPort: 9440, protocol: TCP}
-            - {name: http, containerPort: 9441, protocol: TCP}
-            {{- if .Values.control.web.tlsSecret }}
-            - {name: web, containerPort: 9443, protocol: TCP}
-            {{- end }}
-          startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 2, failureThreshold: 300}
-          readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 2}
-          livenessProbe: {httpGet: {path: /healthz, port: http}, timeoutSeconds: 5, failureThreshold: 6}
-          securityContext: {{ include "revoq.container-security" . }}
-          resources: {{- toYaml .Values.control.resources | nindent 12 }}
-          volumeMounts:
-            - {name: data, mountPath: /var/lib/revoq}
-            {{- if .Values.control.web.tlsSecret }}
-            - {name: web, mountPath: /etc/revoq, readOnly: true}
-            {{- end }}
-            {{- if .Values.control.restore }}
-            - {name: backup, mountPath: /backup, readOnly: true}
-            {{- end }}
-      {{- if or .Values.control.web.tlsSecret .Values.control.restore }}
-      volumes:
-        {{- with .Values.control.web.tlsSecret }}
-        - {name: web, secret: {secretName: {{ . }}}}
-        {{- end }}
-        {{- if .Values.control.restore }}
-        - name: backup
-          persistentVolumeClaim:
-            claimName: {{ required "backup.claim is needed with control.restore" .Values.backup.claim }}
-        {{- end }}
-      {{- end }}
+    metadata: {{- include "revoq.pod-metadata" (list . "control" .Values.control) | nindent 6 }}
+    spec: {{- include "revoq.pod" (list . "control" .Values.control.podSpec (include "revoq.control-pod" .)) | nindent 6 }}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -115,7 +60,7 @@ spec:
         {{- with .Values.control.storage.class }}
         storageClassName: {{ . }}
         {{- end }}
-        resources: {requests: {storage: {{ .Values.control.storage.size }}}}
+        resources: {requests: {storage: {{ $size }}}}
 ---
 apiVersion: {{ .Capabilities.APIVersions.Has "policy/v1" | ternary "policy/v1" "policy/v1beta1" }}
 kind: PodDisruptionBudget

@@ -6,6 +6,9 @@ kind: Secret
 metadata:
   name: {{ $name }}
   labels: {{- include "revoq.labels" (list . "control") | nindent 4 }}
+  annotations:
+    # Backups cannot be opened without this Secret.
+    helm.sh/resource-policy: keep
 data:
   replicas: {{ $kept.replicas | default (randAlphaNum 48 | b64enc) }}
   brokers: {{ $kept.brokers | default (randAlphaNum 48 | b64enc) }}

@@ -1,0 +1,91 @@
+{{/* The pod of a broker node. */}}
+{{- define "revoq.broker-pod" -}}
+{{- $listeners := include "revoq.listeners" . | fromYaml }}
+{{- /* The sources of the files in /etc/revoq. */}}
+{{- $files := list }}
+{{- with include "revoq.tls-secret" . }}
+{{- $files = append $files (dict "secret" (dict "name" .)) }}
+{{- end }}
+{{- if .Values.broker.proxyService.ports }}
+{{- $files = append $files (dict "configMap" (dict "name" (printf "%s-broker" .Release.Name))) }}
+{{- end }}
+# The drain, plus `drain_delay` (5 s), the longest `cut_deadline` (60 s) and the rest of the shutdown (26 s).
+terminationGracePeriodSeconds: {{ add .Values.broker.drainSeconds 91 }}
+containers:
+  - name: broker
+    image: {{ include "revoq.image" . }}
+    command: [revoq-broker]
+    env: {{- include "revoq.env" (list . "broker" (include "revoq.broker-env" .)) | nindent 6 }}
+    ports:
+      {{- range $kind, $port := .Values.broker.service.ports }}
+      - {name: {{ $kind }}, containerPort: {{ get $listeners $kind }}, protocol: {{ eq $kind "quic" | ternary "UDP" "TCP" }}}
+      {{- end }}
+      {{- range $kind, $port := .Values.broker.proxyService.ports }}
+      - {name: {{ $kind }}-proxy, containerPort: {{ get $listeners (printf "%s-proxy" $kind) }}, protocol: TCP}
+      {{- end }}
+      - {name: http, containerPort: 7480, protocol: TCP}
+      - {name: mesh, containerPort: 7490, protocol: TCP}
+    startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 1, failureThreshold: 60}
+    readinessProbe: {httpGet: {path: /readyz, port: http}, periodSeconds: 2}
+    livenessProbe: {httpGet: {path: /healthz, port: http}, timeoutSeconds: 5, failureThreshold: 6}
+    securityContext: {{ include "revoq.container-security" . }}
+    resources: {{- toYaml .Values.broker.resources | nindent 6 }}
+    volumeMounts:
+      - {name: revoq-runtime, mountPath: /run/revoq}
+      {{- if $files }}
+      - {name: files, mountPath: /etc/revoq, readOnly: true}
+      {{- end }}
+volumes:
+  # Survives a restart of the container, so that the new process can identify itself as the successor of the old one.
+  - {name: revoq-runtime, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+  {{- with $files }}
+  - {name: files, projected: {sources: {{ toJson . }}}}
+  {{- end }}
+{{- end }}
+
+{{- define "revoq.broker-env" -}}
+{{- $listeners := include "revoq.listeners" . | fromYaml }}
+- {name: REVOQ_BROKER_CONTROL_PLANE, value: {{ include "revoq.replicas" (list .) | quote }}}
+- name: REVOQ_BROKER_JOIN_SECRET
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: brokers}}
+- {name: REVOQ_BROKER_MESH_LISTEN, value: "[::]:7490"}
+- {name: REVOQ_BROKER_ADVERTISE, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+{{- range $kind := list "tls" "tcp" "wss" "ws" "quic" }}
+- name: REVOQ_BROKER_{{ upper $kind }}_LISTEN
+  value: {{ hasKey $.Values.broker.service.ports $kind | ternary (printf "[::]:%v" (get $listeners $kind)) "off" | quote }}
+{{- end }}
+{{- if .Values.broker.proxyService.ports }}
+- {name: REVOQ_BROKER_CONFIG, value: /etc/revoq/broker.toml}
+{{- end }}
+{{- if include "revoq.tls-secret" . }}
+- {name: REVOQ_BROKER_TLS_CERTIFICATE, value: /etc/revoq/tls.crt}
+- {name: REVOQ_BROKER_TLS_KEY, value: /etc/revoq/tls.key}
+{{- else }}
+- name: REVOQ_BROKER_TLS_NAMES
+  value: {{ concat .Values.broker.names (include "revoq.service-names" . | fromYamlArray) | join "," | quote }}
+{{- end }}
+- {name: REVOQ_BROKER_RUNTIME_DIRECTORY, value: /run/revoq}
+- {name: REVOQ_BROKER_LIMITS_BY_MEMORY, value: "true"}
+- {name: REVOQ_BROKER_DRAIN_DELAY, value: 5s}
+- {name: REVOQ_BROKER_DRAIN_DURATION, value: {{ .Values.broker.drainSeconds }}s}
+{{- end }}
+
+{{/*
+The Deployment's `replicas` while the autoscaler is enabled, or nothing if the field can be left out.
+
+Kubernetes resets the field to 1 when Helm stops setting it, so an upgrade repeats the current number. With server-side
+apply, that is necessary only until the autoscaler takes over the field, and would cause conflicts afterwards.
+*/}}
+{{- define "revoq.autoscaled-replicas" -}}
+{{- with lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-broker" .Release.Name) }}
+{{- $isApplied := false }}
+{{- $isOwned := false }}
+{{- range .metadata.managedFields }}
+{{- if eq .operation "Apply" }}
+{{- $isApplied = true }}
+{{- $isOwned = or $isOwned (hasKey (dig "fieldsV1" "f:spec" dict .) "f:replicas") }}
+{{- end }}
+{{- end }}
+{{- if or $isOwned (not $isApplied) }}{{ max .spec.replicas $.Values.broker.replicas }}{{ end }}
+{{- end }}
+{{- end }}

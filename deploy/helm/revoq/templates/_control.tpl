@@ -1,0 +1,66 @@
+{{/* The pod of a replica. */}}
+{{- define "revoq.control-pod" -}}
+containers:
+  - name: control
+    image: {{ include "revoq.image" . }}
+    command: [revoq-control]
+    env: {{- include "revoq.env" (list . "control" (include "revoq.control-env" .)) | nindent 6 }}
+    ports:
+      - {name: grpc, containerPort: 9440, protocol: TCP}
+      - {name: http, containerPort: 9441, protocol: TCP}
+      {{- if .Values.control.web.tlsSecret }}
+      - {name: web, containerPort: 9443, protocol: TCP}
+      {{- end }}
+    {{- /* Only readiness waits for the message log, so a replica may take any time to catch up. */}}
+    readinessProbe:
+      httpGet: {path: "/readyz{{ if .Values.control.readinessIgnoresMessages }}?ignore=messages{{ end }}", port: http}
+      periodSeconds: 2
+      timeoutSeconds: 5
+    startupProbe: {httpGet: {path: /healthz, port: http}, periodSeconds: 2, failureThreshold: 300}
+    livenessProbe: {httpGet: {path: /healthz, port: http}, timeoutSeconds: 5, failureThreshold: 6}
+    securityContext: {{ include "revoq.container-security" . }}
+    resources: {{- toYaml .Values.control.resources | nindent 6 }}
+    volumeMounts:
+      - {name: data, mountPath: /var/lib/revoq}
+      {{- if .Values.control.web.tlsSecret }}
+      - {name: web, mountPath: /etc/revoq, readOnly: true}
+      {{- end }}
+      {{- if .Values.control.restore }}
+      - {name: backup, mountPath: /backup, readOnly: true}
+      {{- end }}
+{{- if or .Values.control.web.tlsSecret .Values.control.restore }}
+volumes:
+  {{- with .Values.control.web.tlsSecret }}
+  - {name: web, secret: {secretName: {{ . }}}}
+  {{- end }}
+  {{- if .Values.control.restore }}
+  - name: backup
+    persistentVolumeClaim:
+      claimName: {{ required "backup.claim is needed with control.restore" .Values.backup.claim }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "revoq.control-env" -}}
+- {name: REVOQ_CONTROL_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+- {name: REVOQ_CONTROL_DATA, value: /var/lib/revoq}
+- {name: REVOQ_CONTROL_HTTP_LISTEN, value: "[::]:9441"}
+- {name: REVOQ_CONTROL_REPLICAS, value: {{ include "revoq.replicas" (list . "named") | quote }}}
+- name: REVOQ_CONTROL_SECRET
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: replicas}}
+- name: REVOQ_CONTROL_BROKER_SECRET
+  valueFrom: {secretKeyRef: {name: {{ include "revoq.secret" . }}, key: brokers}}
+# Lets revoqctl use the replica's credentials.
+- {name: REVOQ_CONTEXT, value: /var/lib/revoq}
+{{- with .Values.control.restore }}
+- {name: REVOQ_CONTROL_RESTORE, value: /backup/{{ . }}}
+{{- end }}
+{{- if .Values.control.web.tlsSecret }}
+- {name: REVOQ_CONTROL_WEB_LISTEN, value: "[::]:9443"}
+- {name: REVOQ_CONTROL_WEB_CERTIFICATE, value: /etc/revoq/tls.crt}
+- {name: REVOQ_CONTROL_WEB_KEY, value: /etc/revoq/tls.key}
+{{- end }}
+{{- with .Values.control.web.hosts }}
+- {name: REVOQ_CONTROL_CONSOLE_HOSTS, value: {{ join "," . | quote }}}
+{{- end }}
+{{- end }}
