@@ -1,0 +1,224 @@
+#!/usr/bin/python3
+"""Renders the chart with the real Helm and checks the manifests. Needs no cluster.
+
+usage: HELM=BINARY tests/kubernetes/render.py
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import unittest
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+CHART = Path(__file__).resolve().parents[2] / "deploy/helm/revoq"
+BACKUP = {"schedule": "@daily", "claim": "backups"}
+COMPONENT = "app.kubernetes.io/component"
+
+Object = dict[str, Any]
+
+
+class StrictLoader(yaml.SafeLoader):
+    """Rejects duplicate keys, as Flux and Kustomize do."""
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
+        keys = [key.value for key, _ in node.value]
+        if len(keys) != len(set(keys)):
+            raise yaml.YAMLError(f"duplicate keys in {keys}")
+        return super().construct_mapping(node, deep)
+
+
+def helm(command: str, values: Object, chart: Path = CHART) -> subprocess.CompletedProcess[str]:
+    name = ["revoq"] if command == "template" else ["--strict"]
+    arguments = [os.environ.get("HELM", "helm"), command, *name, str(chart), "--values", "-"]
+    return subprocess.run(arguments, input=json.dumps(values), capture_output=True, text=True, check=False)
+
+
+def render(values: Object, chart: Path = CHART) -> dict[str, Object]:
+    """Returns the manifests by KIND/NAME."""
+    result = helm("template", values, chart)
+    if result.returncode != 0:
+        raise AssertionError(result.stderr)
+    manifests = filter(None, yaml.load_all(result.stdout, StrictLoader))
+    return {f"{manifest['kind']}/{manifest['metadata']['name']}": manifest for manifest in manifests}
+
+
+def pods(values: Object, chart: Path = CHART) -> dict[str, Object]:
+    """Returns every pod and pod template, by component."""
+
+    def find(node: Object) -> Iterator[Object]:
+        if "containers" in node.get("spec", {}):
+            yield node
+        for child in node.values():
+            if isinstance(child, dict):
+                yield from find(child)
+
+    return {pod["metadata"]["labels"][COMPONENT]: pod for pod in find(render({"backup": BACKUP, **values}, chart))}
+
+
+def container(pod: Object) -> Object:
+    return pod["spec"]["containers"][0]
+
+
+def variables(pod: Object, name: str) -> list[Object]:
+    return [variable for variable in container(pod)["env"] if variable["name"] == name]
+
+
+class Chart(unittest.TestCase):
+    def directory(self) -> Path:
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        return Path(directory.name)
+
+    def assert_rejected(self, values: Object, message: str) -> None:
+        result = helm("template", values)
+        self.assertNotEqual(result.returncode, 0)
+        self.assertIn(message, result.stderr)
+
+    def test_lint_passes(self) -> None:
+        result = helm("lint", {"backup": BACKUP, "podMonitor": {"enabled": True}})
+        self.assertEqual(result.returncode, 0, result.stdout)
+
+    def test_uninstall_keeps_the_generated_secret(self) -> None:
+        annotations = render({})["Secret/revoq-secret"]["metadata"]["annotations"]
+        self.assertEqual(annotations["helm.sh/resource-policy"], "keep")
+
+    def test_the_resize_hook_runs_if_the_deployed_replicas_are_unknown(self) -> None:
+        annotations = render({})["Job/revoq-resize"]["metadata"]["annotations"]
+        self.assertEqual(annotations["helm.sh/hook"], "pre-upgrade,pre-rollback")
+        self.assertNotIn("Job/revoq-resize", render({"control": {"resize": False}}))
+
+    def test_every_container_has_resources(self) -> None:
+        found = pods({})
+        self.assertEqual(set(found), {"control", "broker", "resize", "backup", "test"})
+        for component, pod in found.items():
+            resources = container(pod)["resources"]
+            self.assertEqual(set(resources["requests"]), {"cpu", "memory"}, component)
+            self.assertIn("memory", resources["limits"], component)
+
+    def test_every_pod_takes_labels_annotations_and_spec_fields(self) -> None:
+        def values(owner: str) -> Object:
+            marker = {"owner": owner}
+            return {"podLabels": marker, "podAnnotations": marker, "podSpec": {"nodeSelector": marker}}
+
+        for component, pod in pods({owner: values(owner) for owner in ["control", "broker", "jobs"]}).items():
+            owner = component if component in {"control", "broker"} else "jobs"
+            self.assertEqual(pod["metadata"]["labels"]["owner"], owner)
+            self.assertEqual(pod["metadata"]["annotations"]["owner"], owner)
+            self.assertEqual(pod["spec"]["nodeSelector"]["owner"], "control" if component == "test" else owner)
+
+    def test_pod_labels_cannot_change_a_selector(self) -> None:
+        self.assert_rejected({"broker": {"podLabels": {COMPONENT: "control"}}}, f"podLabels cannot set {COMPONENT}")
+
+    def test_settings_replace_the_charts_variables(self) -> None:
+        found = pods({
+            "control": {"settings": {"http_listen": "0.0.0.0:9441", "limits.snapshot_logs": 2_000_000}},
+            "broker": {"settings": {"drain_delay": "20s", "advertise": "node", "limits_by_memory": False}},
+        })
+        for component, name, value in [
+            ("control", "REVOQ_CONTROL_HTTP_LISTEN", "0.0.0.0:9441"),
+            ("control", "REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "2000000"),
+            ("broker", "REVOQ_BROKER_DRAIN_DELAY", "20s"),
+            ("broker", "REVOQ_BROKER_ADVERTISE", "node"),
+            ("broker", "REVOQ_BROKER_LIMITS_BY_MEMORY", "false"),
+            ("broker", "REVOQ_BROKER_TCP_LISTEN", "off"),
+        ]:
+            self.assertEqual(variables(found[component], name), [{"name": name, "value": value}])
+
+    def test_two_settings_cannot_name_one_variable(self) -> None:
+        settings = {"timings.drain": "1s", "timings_drain": "2s"}
+        self.assert_rejected({"control": {"settings": settings}}, "REVOQ_CONTROL_TIMINGS_DRAIN")
+
+    def test_pod_spec_fields_replace_the_charts(self) -> None:
+        spec = {
+            "securityContext": {"runAsNonRoot": True},
+            "automountServiceAccountToken": True,
+            "terminationGracePeriodSeconds": 7,
+            "topologySpreadConstraints": [],
+            "imagePullSecrets": [{"name": "own"}],
+        }
+        values = {owner: {"podSpec": spec} for owner in ["control", "broker", "jobs"]}
+        for component, pod in pods({"image": {"pullSecrets": ["registry"]}, **values}).items():
+            self.assertEqual({key: pod["spec"][key] for key in spec}, spec, component)
+
+    def test_containers_and_volumes_are_appended_and_dns_is_merged(self) -> None:
+        spec = {
+            "containers": [{"name": "sidecar", "image": "sidecar"}],
+            "volumes": [{"name": "own", "emptyDir": {}}],
+            "dnsConfig": {"searches": ["example.com"]},
+        }
+        found = pods({"control": {"podSpec": spec}, "broker": {"podSpec": spec}})
+        for component, volumes in [("control", ["own"]), ("broker", ["revoq-runtime", "own"])]:
+            pod = found[component]["spec"]
+            self.assertEqual([each["name"] for each in pod["containers"]], [component, "sidecar"])
+            self.assertEqual([each["name"] for each in pod["volumes"]], volumes)
+            self.assertEqual(set(pod["dnsConfig"]), {"options", "searches"})
+        # A sidecar would keep the test pod from completing.
+        self.assertEqual(len(found["test"]["spec"]["containers"]), 1)
+
+    def test_the_service_spec_adds_no_duplicate_key(self) -> None:
+        spec = {"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": []}
+        service = render({"broker": {"service": {"spec": spec}}})["Service/revoq-broker"]["spec"]
+        self.assertEqual((service["type"], service["externalTrafficPolicy"]), ("LoadBalancer", "Local"))
+        self.assertEqual([port["port"] for port in service["ports"]], [8883])
+
+    def test_it_works_as_a_conditional_subchart(self) -> None:
+        parent = self.directory()
+        shutil.copytree(CHART, parent / "charts/revoq")
+        dependency = {"name": "revoq", "version": "*", "condition": "revoq.enabled"}
+        metadata = {"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": [dependency]}
+        (parent / "Chart.yaml").write_text(yaml.safe_dump(metadata))
+        self.assertIn("Deployment/revoq-broker", render({"revoq": {"enabled": True}}, parent))
+        self.assertEqual(render({"revoq": {"enabled": False}}, parent), {})
+
+    def test_it_renders_with_the_defaults_of_the_previous_release(self) -> None:
+        """`helm upgrade --reuse-values` uses those in place of the chart's own."""
+        chart = shutil.copytree(CHART, self.directory() / "revoq")
+        values = yaml.safe_load((chart / "values.yaml").read_text())
+        del values["jobs"], values["podMonitor"], values["backup"]["messages"], values["control"]["readinessIgnoresMessages"]
+        for component in ["control", "broker"]:
+            del values[component]["podLabels"], values[component]["podAnnotations"]
+        (chart / "values.yaml").write_text(yaml.safe_dump(values))
+        self.assertEqual(set(pods({}, chart)), set(pods({})))
+
+    def test_pod_monitors_use_the_job_names_that_the_alerts_expect(self) -> None:
+        self.assertNotIn("PodMonitor/revoq-control", render({}))
+        manifests = render({"podMonitor": {"enabled": True, "labels": {"release": "prometheus"}, "interval": "5s"}})
+        found = pods({})
+        for component in ["control", "broker"]:
+            monitor = manifests[f"PodMonitor/revoq-{component}"]
+            self.assertEqual(monitor["metadata"]["labels"]["release"], "prometheus")
+            selector = monitor["spec"]["selector"]["matchLabels"].items()
+            selected = [name for name, pod in found.items() if selector <= pod["metadata"]["labels"].items()]
+            self.assertEqual(selected, [component])
+            [endpoint] = monitor["spec"]["podMetricsEndpoints"]
+            self.assertIn(endpoint["port"], [port["name"] for port in container(found[component])["ports"]])
+            self.assertEqual(endpoint["interval"], "5s")
+            job = {"action": "replace", "targetLabel": "job", "replacement": f"revoq-{component}"}
+            self.assertIn(job, endpoint["relabelings"])
+
+    def test_only_readiness_depends_on_the_message_log(self) -> None:
+        for ignores, path in [(False, "/readyz"), (True, "/readyz?ignore=messages")]:
+            control = container(pods({"control": {"readinessIgnoresMessages": ignores}})["control"])
+            paths = [control[probe]["httpGet"]["path"] for probe in ["readinessProbe", "startupProbe", "livenessProbe"]]
+            self.assertEqual(paths, [path, "/healthz", "/healthz"])
+
+    def test_broker_nodes_have_a_runtime_directory_in_memory(self) -> None:
+        pod = pods({"broker": {"tlsSecret": "server"}})["broker"]
+        [variable] = variables(pod, "REVOQ_BROKER_RUNTIME_DIRECTORY")
+        [mount] = [each for each in container(pod)["volumeMounts"] if each["mountPath"] == variable["value"]]
+        [volume] = [each for each in pod["spec"]["volumes"] if each["name"] == mount["name"]]
+        self.assertEqual(volume["emptyDir"]["medium"], "Memory")
+
+    def test_backups_include_messages_on_request(self) -> None:
+        self.assertNotIn("--messages", container(pods({})["backup"])["command"])
+        self.assertIn("--messages", container(pods({"backup": {**BACKUP, "messages": True}})["backup"])["command"])
+
+
+if __name__ == "__main__":
+    unittest.main()
