@@ -1,21 +1,86 @@
-//! A cluster that lost all its data comes back from a backup, and denies what was denied after it.
+//! A cluster that has lost all its data is restored from a backup, and denies what was denied after it.
+
+mod messages;
+mod replay;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use revoq_tests::{Device, Fleet, Plan, fleet, until};
+use anyhow::{Context, Result, anyhow, ensure};
+use revoq_mqtt::{Connect, Packet, PacketId, Publish, Version};
+use revoq_tests::process::Done;
+use revoq_tests::{Access, Client, Device, Fleet, Plan, fleet, mqtt, until};
 use tempfile::TempDir;
 
-/// All replicas are started, and find each other, within this.
-const RESTORES_WITHIN: Duration = Duration::from_secs(60);
+/// How long the replicas may take to start and find each other.
+const RESTORES_WITHIN: Duration = Duration::from_secs(120);
 
-/// As a `CronJob` does it, with the replicas' secret.
-async fn back_up(fleet: &Fleet, folder: &str) -> Result<()> {
+/// One replica with a secret, and one broker node.
+fn single() -> Plan {
+    let replica_environment = vec![("REVOQ_CONTROL_SECRET", fleet::SECRET)];
+    Plan { replicas: 1, brokers: 1, replica_environment, ..Plan::default() }
+}
+
+/// Runs `revoqctl` with the words of `line`.
+pub(crate) async fn run(cluster: &Access, line: &str) -> Result<Done> {
+    cluster.revoqctl(&line.split(' ').collect::<Vec<_>>()).await
+}
+
+/// Like [`run`], but the command must succeed.
+pub(crate) async fn succeed(cluster: &Access, line: &str) -> Result<Done> {
+    let done = run(cluster, line).await?;
+    ensure!(done.code == 0, "revoqctl {line}: {done:?}");
+    Ok(done)
+}
+
+fn persistent(device: &Device) -> Result<Connect> {
+    let mut connect = Connect::new(Version::V5, device.name.parse()?);
+    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(24 * 3600));
+    Ok(connect)
+}
+
+/// Connects with a persistent session, retrying while the broker node rejects the client.
+pub(crate) async fn resume(cluster: &Access, device: &Device) -> Result<Client> {
+    until(&format!("{} is accepted", device.name), RESTORES_WITHIN, || async {
+        let tls = cluster.tls(Some(&device.leaf))?;
+        Ok(Client::connect_with(cluster.broker(0), tls, persistent(device)?).await?.ok())
+    })
+    .await
+}
+
+/// Creates a persistent session with one subscription, and leaves it offline.
+pub(crate) async fn subscribe_offline(cluster: &Access, name: &str, filter: &str) -> Result<Device> {
+    let device = cluster.issue(name).await?;
+    resume(cluster, &device).await?.subscribe(filter).await?;
+    Ok(device)
+}
+
+pub(crate) async fn retain(client: &mut Client, topic: &str, payload: &str) -> Result<()> {
+    let Packet::Publish(publish) = mqtt::message(topic, payload, PacketId::new(60_000))? else {
+        return Err(anyhow!("not a PUBLISH"));
+    };
+    client.send(&Packet::Publish(Publish { retain: true, ..publish })).await?;
+    let response = client.receive().await?;
+    ensure!(matches!(&response, Packet::PubAck(ack) if (ack.reason as u8) < 0x80), "{response:?}");
+    Ok(())
+}
+
+pub(crate) async fn expect_message(client: &mut Client, payload: &str) -> Result<()> {
+    let received = client.next_message().await?.payload;
+    ensure!(
+        received == payload,
+        "expected {payload:.40}, received {:.40}",
+        String::from_utf8_lossy(&received)
+    );
+    Ok(())
+}
+
+/// Runs a scheduled backup as a `CronJob` does, with the replicas' secret.
+async fn back_up(fleet: &Fleet, folder: &str, options: &[&str]) -> Result<()> {
     let endpoint = fleet.replica(1).to_string();
     let arguments = ["--endpoint", &endpoint, "cluster", "backup", "--keep", "1", "--every", "1h", folder];
     let mut command = fleet.revoqctl_command(&arguments)?;
-    command.env("REVOQ_CONTEXT", "/nowhere").env("REVOQ_CONTROL_SECRET", fleet::SECRET);
+    command.args(options).env("REVOQ_CONTEXT", "/nowhere").env("REVOQ_CONTROL_SECRET", fleet::SECRET);
     let output = command.output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
@@ -34,6 +99,27 @@ async fn lose_everything(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
+/// Starts every replica with `backup`, and waits until the first responds. Returns the `revoqctl` option that
+/// selects its data directory as the context.
+async fn restore(fleet: &Fleet, backup: &Path) -> Result<String> {
+    let backup = backup.to_str().context("a path in UTF-8")?;
+    for n in 0..fleet.replicas() {
+        fleet.start_replica_with(n, &[("REVOQ_CONTROL_RESTORE", backup)]).await?;
+    }
+    let context = format!("--context {}", fleet.data(0).display());
+    let limit = if is_long() { Duration::from_secs(3600) } else { RESTORES_WITHIN };
+    until("the restored replica responds", limit, || async {
+        let is_complete = fleet.data(0).join("node.toml").exists();
+        Ok((is_complete && run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(()))
+    })
+    .await?;
+    Ok(context)
+}
+
+fn is_long() -> bool {
+    std::env::var_os("REVOQ_LONG").is_some()
+}
+
 async fn gets_in(fleet: &Fleet, device: &Device) -> bool {
     fleet.connect(0, device, &device.name).await.is_ok()
 }
@@ -44,21 +130,18 @@ async fn a_restored_cluster_lets_no_revoked_device_in() -> Result<()> {
     let (kept, revoked) = (fleet.issue("kept").await?, fleet.issue("revoked").await?);
     let folder = TempDir::new()?;
     let path = folder.path().to_str().context("a path in UTF-8")?;
-    back_up(&fleet, path).await?;
+    back_up(&fleet, path, &[]).await?;
 
     let (new, new_and_revoked) = (fleet.issue("new").await?, fleet.issue("new and revoked").await?);
     for device in ["revoked", "new and revoked"] {
         fleet.revoqctl_ok(&["device", "revoke", device, "--yes"]).await?;
     }
-    back_up(&fleet, path).await?;
+    back_up(&fleet, path, &[]).await?;
     let made = backups(folder.path())?;
     ensure!(made.len() == 1, "only the audit log is written before an hour is over: {made:?}");
 
     lose_everything(&fleet).await?;
-    let backup = made[0].to_str().context("a path in UTF-8")?;
-    for n in 0..fleet.replicas() {
-        fleet.start_replica_with(n, &[("REVOQ_CONTROL_RESTORE", backup)]).await?;
-    }
+    restore(&fleet, &made[0]).await?;
     let context = fleet.data(0).display().to_string();
     let status = until("three replicas vote", RESTORES_WITHIN, || async {
         let done = fleet.revoqctl(&["--context", &context, "cluster", "status"]).await?;
@@ -76,7 +159,7 @@ async fn a_restored_cluster_lets_no_revoked_device_in() -> Result<()> {
     for (device, is_let_in) in [(&kept, true), (&new, true), (&revoked, false), (&new_and_revoked, false)] {
         ensure!(gets_in(&fleet, device).await == is_let_in, "{}", device.name);
     }
-    // What came after the backup can be cut as everything else.
+    // A certificate that was issued after the backup can be cut like any other.
     fleet.revoqctl_ok(&["device", "suspend", "new", "--wait"]).await?;
     ensure!(!gets_in(&fleet, &new).await, "it is suspended");
     fleet.agreed(RESTORES_WITHIN).await?;

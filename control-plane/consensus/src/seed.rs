@@ -54,6 +54,8 @@ impl Store {
             if bytes > BATCH_BYTES_MAX {
                 put(&store, std::mem::take(&mut batch), None).map_err(Error::from)?;
                 bytes = 0;
+                // Gigabytes take minutes, during which the caller must be able to cancel.
+                tokio::task::yield_now().await;
             }
         }
         put(&store, batch, None).map_err(Error::from)?;

@@ -104,11 +104,11 @@ impl DataFolder {
         }
         let complete = self.path.join(NODE).exists();
         if self.path.join(FOUNDING).exists() {
-            if !complete && self.state().exists() {
-                fs::remove_dir_all(self.state()).map_err(Error::file(self.state()))?;
-            }
             if !complete {
-                return Ok(());
+                for store in [self.state(), self.messages()].into_iter().filter(|store| store.exists()) {
+                    fs::remove_dir_all(&store).map_err(Error::file(&store))?;
+                }
+                return self.remove(HAS_MESSAGES);
             }
             self.remove(FOUNDING)?;
         }
@@ -374,8 +374,10 @@ mod tests {
         let data = DataFolder::open(root.path())?;
         data.begin_founding()?;
         fs::create_dir(data.state())?;
+        make_store(&data.messages())?;
+        data.settle_messages()?;
         let data = DataFolder::open(root.path())?;
-        assert!(!data.state().exists(), "the founding begins anew");
+        assert!(!data.state().exists() && !data.messages().exists(), "the bootstrap starts again");
         make_store(&data.state())?;
         data.complete(&member())?;
         // The founding was cut short between its last two steps.

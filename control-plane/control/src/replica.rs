@@ -32,6 +32,7 @@ use crate::http::{self, Pages};
 use crate::join::{self, Applicant};
 use crate::lease::millis;
 use crate::listener::Listener;
+use crate::memory::MemoryBudget;
 use crate::messages::MessageLog;
 use crate::metrics::Metrics;
 use crate::operations::Operations;
@@ -144,7 +145,8 @@ impl Replica {
         let key_encryption_key = Arc::new(data.key_encryption_key()?);
         let metrics = Arc::new(Metrics::new());
         let tls = acceptor(config, &identity, &clock)?;
-        let store = Store::open(data.state())?;
+        let memory = MemoryBudget::of(&config.limits);
+        let store = Store::open_with(data.state(), memory.credential_store())?;
         data.settle()?;
         let basis = Basis {
             config: group(config, &member),
@@ -154,7 +156,8 @@ impl Replica {
             seal: Arc::<KeyEncryptionKey>::clone(&key_encryption_key),
             clock,
             counts: metrics.counts.clone(),
-            feed: Feed::new(config.limits.changes_in_memory, RING_BYTES_MAX),
+            feed: Feed::new(config.limits.changes_in_memory, RING_BYTES_MAX.min(memory.changes())),
+            memory,
         };
         let plane = Plane::start(basis).await?;
         let needed = config.replicas.as_ref().map_or(1, Roster::majority);
@@ -307,6 +310,11 @@ impl Replica {
         self.health.unready().is_none()
     }
 
+    /// Whether the cluster was restored from a backup, and accepts no device until `revoqctl audit replay` finishes.
+    pub fn awaits_replay(&self) -> bool {
+        self.plane.stale_read().is_ok_and(|state| matches!(query::restored(&state), Ok(Some(_))))
+    }
+
     /// Whether it leads, as far as it knows.
     pub fn is_leader(&self) -> bool {
         self.plane.group.leadership().borrow().is_leader
@@ -418,6 +426,9 @@ async fn begin(
     let address = config.advertised().map_or_else(|| listen.to_string(), str::to_owned);
     if let Some(member) = data.member()? {
         check(config, &member, &address)?;
+        if let Some(backup) = &config.restore {
+            info!(backup = %backup.display(), "`restore` is ignored, because the data directory already belongs to a cluster");
+        }
         return Ok(Begun { member, initialize: None, joined: false, is_restored: false });
     }
     let (name, advertised) = (config.name.clone(), address.clone());
@@ -475,12 +486,30 @@ async fn found(
 ) -> Result<Begun, Error> {
     if let (Some(backup), Some(secret)) = (&config.restore, &config.secret) {
         let member = member(0, String::new());
-        let member = restore(config, (backup, secret), data, member, clock.now()).await?;
+        let restoring = Box::pin(restore(config, (backup, secret), data, member, clock.now()));
+        let member = with_health_page(config, format!("restoring {}", backup.display()), restoring).await?;
         return Ok(Begun { member, initialize: None, joined: false, is_restored: true });
     }
     let founding = founding::found(config, data, member, clock.now())?;
     let (member, initialize) = (founding.member, Some(founding.initialize));
     Ok(Begun { member, initialize, joined: false, is_restored: false })
+}
+
+/// Runs `work` while `/healthz` responds, so that a liveness probe does not kill a replica that needs minutes.
+async fn with_health_page<T>(
+    config: &Config,
+    activity: String,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let Some(listen) = config.http_listen else { return work.await };
+    let stop = CancellationToken::new();
+    let running = stop.clone().drop_guard();
+    let page = http::serve_waiting(listen, tokio::sync::watch::channel(activity).1, stop).await?;
+    let result = work.await;
+    drop(running);
+    // The replica needs the port next. The server logs its own errors.
+    let _ = page.await;
+    result
 }
 
 /// The TLS side of the gRPC listener, which checks certificates by cluster time.
@@ -528,6 +557,7 @@ fn group(config: &Config, member: &Member) -> revoq_consensus::Config {
         election_max: config.timings.election_max,
         compare: config.timings.compare,
         snapshot_logs: config.limits.snapshot_logs,
+        log_bytes_max: config.limits.log_bytes,
         changes_kept: config.limits.changes_kept,
         features: Arc::new(Features::new(features::known())),
         ..revoq_consensus::Config::new(member.node, GROUP)

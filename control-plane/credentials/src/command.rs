@@ -19,9 +19,9 @@ use crate::query::AuditHead;
 use crate::records::{
     Administrator, Authority, Cluster, JoinToken, Node, NodeKind, Registration, SealedTicketKeys, Seat,
 };
-use crate::restored::RecalledCertificate;
+use crate::restored::{RecalledCertificate, ReplayProgress};
 use crate::selector::Selector;
-use crate::settings::{MESSAGE_ACCESS, MessageAccess};
+use crate::settings::{MESSAGE_ACCESS, MessageAccess, quota};
 use crate::sign_in::SignInStep;
 use crate::state::Transition;
 
@@ -248,6 +248,22 @@ pub enum Operation {
     WithholdPayloads {
         /// Only while this is the setting's value.
         #[n(0)]
+        before: Option<String>,
+    },
+    /// Changes a [quota setting](crate::settings::quota).
+    #[n(49)]
+    SetQuota {
+        /// `None` for the cluster's value.
+        #[n(0)]
+        tenant: Option<TenantName>,
+        /// The key of the setting.
+        #[n(1)]
+        key: String,
+        /// `None` removes the value.
+        #[n(2)]
+        value: Option<String>,
+        /// If present, the change is refused unless this is the value in force.
+        #[n(3)]
         before: Option<String>,
     },
     /// Credentials that authenticated. Makes inactive ones active; unknown ones are passed over.
@@ -513,6 +529,9 @@ pub enum Operation {
         /// No more is to come: devices are let in.
         #[n(1)]
         is_complete: bool,
+        /// Absent in commands of releases before 0.3.0.
+        #[n(2)]
+        progress: Option<ReplayProgress>,
     },
     /// Something happens to a browser that an administrator lets in.
     #[n(31)]
@@ -579,6 +598,9 @@ impl Operation {
         if key == MESSAGE_ACCESS && value == Some(MessageAccess::Withhold.to_string()) {
             return Operation::WithholdPayloads { before };
         }
+        if quota::definition(&key).is_some() {
+            return Operation::SetQuota { tenant: None, key, value, before };
+        }
         Operation::SetSetting { key, value, before }
     }
 
@@ -604,6 +626,7 @@ impl Operation {
             | Operation::RevokeSerial { .. } => "revoke",
             Operation::Transition { transition: Transition::Delete, .. } => "delete",
             Operation::SetSetting { .. } | Operation::WithholdPayloads { .. } => "setting.set",
+            Operation::SetQuota { .. } => "setting.set",
             Operation::RecordUsage { .. } => "activate",
             Operation::CreateJoinToken { .. } => "token.create",
             Operation::JoinNode { .. } => "node.join",
@@ -661,6 +684,7 @@ impl Operation {
             Operation::Transition { selector, .. } => selector.to_string(),
             Operation::RevokeSerial { serial, .. } => serial.to_string(),
             Operation::SetSetting { key, .. } => format!("setting {key}"),
+            Operation::SetQuota { tenant, key, .. } => quota::subject(tenant.as_ref(), key),
             Operation::WithholdPayloads { .. } => format!("setting {MESSAGE_ACCESS}"),
             Operation::RecordUsage { used, .. } => format!("{} credentials", used.len()),
             Operation::CreateJoinToken { token } => format!("join token for a {}", token.kind),

@@ -78,7 +78,7 @@ pub use records::{
     Administrator, AuditEntry, Authority, Certificate, Cluster, Companion, Device, Drained, JoinToken, Node,
     NodeKind, Registration, Role, SealedTicketKeys, Seat, Shown, Tenant,
 };
-pub use restored::{RecalledCertificate, Restored};
+pub use restored::{RecalledCertificate, ReplayProgress, Restored};
 pub use selector::{Issuer, SELECTOR_MATCH_MAX, Selector};
 pub use settings::{
     Anonymous, ClientCertificate, DeniedPublish, Keeping, MessageAccess, Settings, StaleGrace, StaleNew,

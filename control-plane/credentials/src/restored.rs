@@ -18,6 +18,20 @@ pub struct Restored {
     /// The last entry of the lost cluster's audit log that is in force here.
     #[n(2)]
     pub replayed: AuditHead,
+    /// `None` until the replay begins.
+    #[n(3)]
+    pub progress: Option<ReplayProgress>,
+}
+
+/// The history of a replay, which later requests need in order to tell whether it is safe to finish.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ReplayProgress {
+    /// The highest entry that was submitted. It is above [`Restored::replayed`] after a failure.
+    #[n(0)]
+    pub submitted: u64,
+    /// The number of items that were left to the administrator.
+    #[n(1)]
+    pub unfinished: u64,
 }
 
 /// A certificate of which only the audit log tells.

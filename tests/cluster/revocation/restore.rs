@@ -106,7 +106,8 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()>
     register(&fleet, "later", &[&later.chain[0]]).await?;
     let context = restore(&fleet, binary("revoq-control")?).await?;
 
-    let done = replay(&fleet, &context).await?;
+    let done = run(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
+    ensure!(done.code == 4, "the cluster stays closed: {done:?}");
     ensure!(done.out.contains("default/by-root") && done.out.contains("default/by-time"), "{done:?}");
     ensure!(!done.out.contains("default/later") && !done.out.contains("devices are let in"), "{done:?}");
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;

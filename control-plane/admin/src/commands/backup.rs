@@ -1,22 +1,24 @@
-//! `revoqctl cluster backup`: everything but messages, sealed, into a file; or into a folder, again and again.
+//! `revoqctl cluster backup`: writes a backup to a file, or maintains a directory of backups.
 //!
-//! A folder also gets the audit log since the last time (`audit-FIRST-LAST.json`), so that a restored cluster can be told what was denied
-//! after its backup. What no kept backup needs any more is deleted.
+//! A directory also receives the new audit entries on each run (`audit-FIRST-LAST.json`), which are replayed
+//! after a restore. Exports that no remaining backup needs are deleted.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, Read as _, Write};
+use std::io::{self, Read as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use revoq_credentials::Millis;
-use revoq_proto::backup::{Header, LINE_BYTES_MAX};
+use revoq_proto::backup::{LINE_BYTES_MAX, Summary};
 use revoq_proto::client::{ControlChannel, Persistence};
 use revoq_proto::secret::Secret;
 use revoq_proto::v1;
 use revoq_proto::v1::audit_client::AuditClient;
 use revoq_proto::v1::backups_client::BackupsClient;
+use tokio::io::AsyncWriteExt as _;
 use tonic::{Status, Streaming};
 
 use crate::api::by_secret;
@@ -29,52 +31,61 @@ use crate::view::{AuditEntry, List};
 const BACKUP: &str = ".backup";
 const AUDIT: &str = "audit-";
 const PAGE_SIZE: u32 = 1_000;
+const TOO_OLD: &str =
+    "this replica is too old to back up messages: upgrade all replicas, or leave out --messages";
 
-/// What the command is given.
+/// The arguments of `cluster backup`.
 #[derive(Debug, Args)]
 pub struct BackUp {
-    /// A new file, or - for standard output; with --keep a folder
-    #[arg(value_name = "FILE|FOLDER")]
+    /// A new file, or - for standard output; with --keep, a directory
+    #[arg(value_name = "FILE|DIRECTORY")]
     target: PathBuf,
-    /// Write a backup and the audit log since the last time into a folder, and keep so many backups there
+    /// Include persistent sessions, their subscriptions and queued messages, and retained messages
+    #[arg(long)]
+    messages: bool,
+    /// Write a backup and the new audit entries to a directory, and keep this many backups there
     #[arg(long, value_name = "COUNT", value_parser = parse::number(1_u64, None))]
     keep: Option<u64>,
-    /// Write only the audit log until the newest backup in the folder is so old
+    /// Write only the audit entries until the newest backup in the directory is this old
     #[arg(long, value_name = "DURATION", requires = "keep", value_parser = parse::duration)]
     every: Option<Duration>,
-    /// The replicas' secret, in place of an administrator's certificate; with --endpoint
+    /// Authenticate with the replicas' secret instead of an administrator's certificate; needs --endpoint
     #[arg(long, env = "REVOQ_CONTROL_SECRET", hide_env_values = true, value_parser = Secret::parse)]
     secret: Option<Secret>,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`].
 pub(super) async fn run(app: &mut App<'_>, arguments: BackUp) -> Result<(), Error> {
-    let BackUp { target, keep, every, secret } = arguments;
-    let source = Source::new(app, secret)?;
+    let BackUp { target, messages, keep, every, secret } = arguments;
+    let source = Source::new(app, secret, messages)?;
     if let Some(keep) = keep {
         let folder = Folder { path: &target, source: &source };
         return folder.update(app, usize::try_from(keep).unwrap_or(usize::MAX), every).await;
     }
     if target == Path::new("-") {
-        return source.write(&mut io::stdout()).await.map_err(|error| error.at(&target));
+        // `tokio::io::stdout` would wait for the lock that `main` holds.
+        let out = io::stdout().as_fd().try_clone_to_owned().map_err(Error::Output)?;
+        return source.write(&mut File::from(out).into()).await.map_err(|error| error.at(&target));
     }
     source.save(&target).await?;
     app.note(&format!("written to {}", target.display()));
     Ok(())
 }
 
-/// Where backups come from.
+/// The cluster to back up.
 struct Source {
     channel: ControlChannel,
-    /// Of the replicas' secret; without it the administrator's certificate counts.
+    /// Proof of the replicas' secret. Without it, the administrator's certificate is used.
     proof: Option<Vec<u8>>,
+    includes_messages: bool,
+    /// Limits the search for a replica, but not the transfer.
     timeout: Duration,
 }
 
-/// Of writing what comes.
+/// Why a transfer failed.
 enum Failure {
     Write(io::Error),
     Status(Status),
@@ -102,17 +113,20 @@ impl Failure {
 }
 
 impl Source {
-    fn new(app: &App<'_>, secret: Option<Secret>) -> Result<Source, Error> {
+    fn new(app: &App<'_>, secret: Option<Secret>, includes_messages: bool) -> Result<Source, Error> {
         let (endpoints, timeout) = (&app.global().endpoint, app.global().timeout);
         let (channel, proof) = match secret.filter(|_| !endpoints.is_empty()) {
             Some(secret) => (by_secret(endpoints, &secret)?, Some(secret.proof())),
             None => (app.api()?.channel().clone(), None),
         };
-        Ok(Source { channel, proof, timeout })
+        Ok(Source { channel, proof, includes_messages, timeout })
     }
 
     async fn parts(&self) -> Result<Streaming<v1::BackupPart>, Status> {
-        let request = v1::TakeBackupRequest { proof: self.proof.clone().unwrap_or_default().into() };
+        let request = v1::TakeBackupRequest {
+            proof: self.proof.clone().unwrap_or_default().into(),
+            includes_messages: self.includes_messages,
+        };
         let call = |channel| {
             let (request, is_by_secret) = (request.clone(), self.proof.is_some());
             async move {
@@ -123,18 +137,29 @@ impl Source {
         Ok(self.channel.call(Persistence::READ.with_patience(self.timeout), call).await?.into_inner())
     }
 
-    async fn write(&self, out: &mut (dyn Write + Send)) -> Result<(), Failure> {
+    /// Writes asynchronously: if a slow disk or pipe blocked this thread, the connection would miss its
+    /// keep-alive pings and be closed.
+    async fn write(&self, out: &mut tokio::fs::File) -> Result<(), Failure> {
         let mut parts = self.parts().await?;
-        while let Some(part) = parts.message().await? {
-            out.write_all(&part.data)?;
+        let mut next = parts.message().await?;
+        let lacks_messages = |first: &v1::BackupPart| {
+            Summary::parse(&first.data).is_none_or(|summary| summary.messages.is_none())
+        };
+        // Releases before 0.3.0 ignore the request for messages.
+        if self.includes_messages && next.as_ref().is_some_and(lacks_messages) {
+            return Err(Status::failed_precondition(TOO_OLD).into());
+        }
+        while let Some(part) = next {
+            out.write_all(&part.data).await?;
             if part.is_last {
-                return Ok(out.flush()?);
+                return Ok(out.flush().await?);
             }
+            next = parts.message().await?;
         }
         Err(Status::unavailable("the replica stopped in the middle of the backup; try again").into())
     }
 
-    /// Through a file beside it: there is a whole backup, or none.
+    /// Writes to a temporary file and renames it, so that `path` never holds a partial backup.
     async fn save(&self, path: &Path) -> Result<(), Error> {
         if path.exists() {
             return Err(Error::file("write", path)(io::ErrorKind::AlreadyExists.into()));
@@ -145,9 +170,13 @@ impl Source {
             let options = &mut File::options();
             options.write(true).create(true).truncate(true).mode(files::PRIVATE).open(&beside)
         };
-        let mut file = open().map_err(Error::file("write", &beside))?;
-        let written = self.write(&mut file).await;
-        let written = written.and_then(|()| Ok(file.sync_all().and_then(|()| fs::rename(&beside, path))?));
+        let mut file = tokio::fs::File::from(open().map_err(Error::file("write", &beside))?);
+        let written: Result<(), Failure> = async {
+            self.write(&mut file).await?;
+            file.sync_all().await?;
+            Ok(fs::rename(&beside, path)?)
+        }
+        .await;
         written.map_err(|failure| {
             let _ = fs::remove_file(&beside);
             failure.at(path)
@@ -176,7 +205,7 @@ impl Source {
     }
 }
 
-/// A folder of backups.
+/// A directory of backups.
 struct Folder<'a> {
     path: &'a Path,
     source: &'a Source,
@@ -186,13 +215,16 @@ impl Folder<'_> {
     async fn update(&self, app: &mut App<'_>, keep: usize, every: Option<Duration>) -> Result<(), Error> {
         files::make_private_folder(self.path)?;
         let (backups, exports) = (self.backups()?, exports(self.path)?);
-        let newest = backups.last().map(|(header, _)| header);
+        let newest = backups.last().map(|(summary, _)| summary);
         let exported = exports.last().map(|export| export.last);
-        // What came before the first backup is in it.
-        if let Some(after) = exported.or(newest.map(|header| header.audit)) {
+        // The first backup contains all earlier entries.
+        if let Some(after) = exported.or(newest.map(|summary| summary.header.audit)) {
             self.export(app, after, exports.last()).await?;
         }
-        let is_due = |header: &Header| every.is_none_or(|every| now().0 >= header.time.0 + millis(every));
+        let is_due = |newest: &Summary| {
+            (self.source.includes_messages && newest.messages.is_none())
+                || every.is_none_or(|every| now().0 >= newest.header.time.0 + millis(every))
+        };
         if newest.is_none_or(is_due) {
             let path = self.path.join(format!("{}{BACKUP}", now().to_string().replace(':', "-")));
             self.source.save(&path).await?;
@@ -201,7 +233,7 @@ impl Folder<'_> {
         self.prune(keep)
     }
 
-    /// What was not exported yet, a file a page.
+    /// Exports the audit entries after `after`, one file per page.
     async fn export(&self, app: &mut App<'_>, mut after: u64, last: Option<&Export>) -> Result<(), Error> {
         if let Some(export) = last {
             self.check_continues(export).await?;
@@ -224,7 +256,7 @@ impl Folder<'_> {
         }
     }
 
-    /// A restored cluster numbers its entries from those of its backup on: its log does not go on after that of the lost one.
+    /// Rejects exports of another audit log. A restored cluster's log continues from the backup, not from the lost log.
     async fn check_continues(&self, export: &Export) -> Result<(), Error> {
         let exported = read_export(&export.path)?.pop().map(|entry| entry.hash);
         let page = self.source.audit(export.last - 1).await?;
@@ -233,21 +265,22 @@ impl Folder<'_> {
             return Ok(());
         }
         Err(Error::Audit(format!(
-            "{} is from another cluster, or from before this one was restored: write to another folder",
+            "{} is from another cluster, or from before this one was restored: write to another directory",
             export.path.display()
         )))
     }
 
-    /// The oldest first.
-    fn backups(&self) -> Result<Vec<(Header, PathBuf)>, Error> {
+    /// Returns the backups, oldest first.
+    fn backups(&self) -> Result<Vec<(Summary, PathBuf)>, Error> {
         let mut backups = Vec::new();
         for path in files_of(self.path)? {
             if path.to_string_lossy().ends_with(BACKUP) {
-                backups
-                    .extend(header(&path).map_err(Error::file("read", &path))?.map(|header| (header, path)));
+                backups.extend(
+                    summary(&path).map_err(Error::file("read", &path))?.map(|summary| (summary, path)),
+                );
             }
         }
-        backups.sort_by_key(|(header, _)| header.time);
+        backups.sort_by_key(|(summary, _)| summary.header.time);
         Ok(backups)
     }
 
@@ -255,7 +288,7 @@ impl Folder<'_> {
     fn prune(&self, keep: usize) -> Result<(), Error> {
         let mut backups = self.backups()?;
         let kept = backups.split_off(backups.len().saturating_sub(keep));
-        let needed = kept.first().map_or(0, |(header, _)| header.audit);
+        let needed = kept.first().map_or(0, |(summary, _)| summary.header.audit);
         let old =
             exports(self.path)?.into_iter().filter(|export| export.last <= needed).map(|export| export.path);
         let mut old = backups.into_iter().map(|(_, path)| path).chain(old);
@@ -263,13 +296,13 @@ impl Folder<'_> {
     }
 }
 
-/// A part of the audit log in a folder.
+/// A file of audit entries in a backup directory.
 struct Export {
     last: u64,
     path: PathBuf,
 }
 
-/// In their order.
+/// Returns the exports in a directory, in order.
 fn exports(folder: &Path) -> Result<Vec<Export>, Error> {
     let export = |path: PathBuf| {
         let name = path.file_name()?.to_str()?;
@@ -281,7 +314,7 @@ fn exports(folder: &Path) -> Result<Vec<Export>, Error> {
     Ok(exports)
 }
 
-/// The entries of files, and of folders that `cluster backup --keep` wrote.
+/// Reads the entries of files, and of directories that `cluster backup --keep` wrote.
 pub(super) fn read_exports(paths: &[PathBuf]) -> Result<Vec<AuditEntry>, Error> {
     let mut entries = Vec::new();
     for path in paths {
@@ -311,11 +344,11 @@ fn files_of(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     read().map_err(Error::file("read", folder))
 }
 
-/// `None`: it is no backup that this program knows.
-fn header(path: &Path) -> io::Result<Option<Header>> {
-    let mut line = Vec::new();
-    BufReader::new(File::open(path)?).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
-    Ok(std::str::from_utf8(&line).ok().and_then(Header::parse))
+/// Returns `None` if the file is not a backup of a known version.
+fn summary(path: &Path) -> io::Result<Option<Summary>> {
+    let mut start = Vec::new();
+    File::open(path)?.take(LINE_BYTES_MAX as u64).read_to_end(&mut start)?;
+    Ok(Summary::parse(&start))
 }
 
 fn now() -> Millis {

@@ -1,7 +1,7 @@
 //! `revoqctl cluster`: nodes and replicas.
 use std::time::Duration;
 
-use clap::{Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use revoq_proto::v1::cluster_client::ClusterClient;
 use revoq_proto::{pem, v1};
 use serde::Serialize;
@@ -10,6 +10,7 @@ use crate::app::App;
 use crate::commands::arguments::ttl_ms;
 use crate::commands::backup::{self, BackUp};
 use crate::commands::resize::{self, Resize};
+use crate::commands::transition::{a_person_is_there, confirm};
 use crate::error::Error;
 use crate::fence;
 use crate::parse;
@@ -19,7 +20,7 @@ use crate::view::{Change, List, Status, Timestamp};
 /// The cluster: its status, its nodes, and how nodes join
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show the cluster, as one replica sees it
+    /// Show the cluster, each replica's lag, and whether it is safe to stop one
     Status,
     /// List replicas and broker nodes
     Nodes,
@@ -42,19 +43,22 @@ pub enum Command {
     },
     /// Say which replicas there are to be: others are removed, new ones may join
     Resize(Resize),
-    /// Go on with the replica that is asked, alone, after a majority was lost for good
+    /// Continue with this replica alone, after a majority of the replicas was permanently lost
+    #[command(visible_alias = "force-recover")]
     Restore {
-        /// The lost replicas will not come back, and changes that only they had are gone
+        /// Confirm that the lost replicas will not return, and that changes that only they had are gone
         #[arg(long, required = true)]
         others_are_lost: bool,
     },
+    /// Restart a message log that has permanently lost its quorum, from the most complete surviving copy
+    RecoverMessages(RecoverMessages),
     /// Confirm that a jump of the only replica's clock is correct; whatever is due by the new time expires
     AcceptClock {
         /// Show how far cluster time would move, and change nothing
         #[arg(long)]
         dry_run: bool,
     },
-    /// Write a backup of everything but messages; only the replicas' secret opens it
+    /// Write a backup, encrypted with the replicas' secret
     Backup(BackUp),
     /// Print the cluster authority's certificate, PEM
     Root,
@@ -66,6 +70,20 @@ pub enum Command {
         #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
         wait_timeout: Option<Duration>,
     },
+}
+
+/// The arguments of `cluster recover-messages`.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct RecoverMessages {
+    /// Remove unreachable replicas from the cluster, instead of failing
+    #[arg(long)]
+    others_are_lost: bool,
+    /// Show which copy would be used, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
 }
 
 /// Which nodes.
@@ -99,6 +117,32 @@ struct Restored {
 }
 
 #[derive(Serialize)]
+struct RecoveredMessages {
+    dry_run: bool,
+    replica: String,
+    last_index: u64,
+    removed: Vec<String>,
+}
+
+impl RecoveredMessages {
+    fn summary(&self) -> String {
+        let RecoveredMessages { dry_run, replica, last_index, removed } = self;
+        let (restart, remove) =
+            if *dry_run { ("would restart", "would be") } else { ("has restarted", "was") };
+        let source = match last_index {
+            0 => format!(
+                "empty on {replica}: no copy survives, so all persistent sessions and retained messages are lost"
+            ),
+            index => {
+                format!("from the copy on {replica}, which ends at index {index}; any later entries are lost")
+            }
+        };
+        let removed = removed.iter().map(|name| format!("{name} {remove} removed from the cluster\n"));
+        removed.chain([format!("the message log {restart} {source}\n")]).collect()
+    }
+}
+
+#[derive(Serialize)]
 struct AcceptedClock {
     dry_run: bool,
     before: Timestamp,
@@ -118,7 +162,9 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     match command {
         Command::Status => {
             let status = status(app).await?;
-            app.screen.either(&status, || format!("{}\n{}", details(&status), rows(&status.nodes)))
+            let groups =
+                if status.groups.is_empty() { String::new() } else { rows(&status.members()) + "\n" };
+            app.screen.either(&status, || format!("{}\n{groups}{}", details(&status), rows(&status.nodes)))
         }
         Command::Nodes => {
             let status = status(app).await?;
@@ -134,6 +180,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
         }
         Command::Resize(resize) => resize::run(app, resize).await,
         Command::Restore { .. } => restore(app).await,
+        Command::RecoverMessages(arguments) => recover_messages(app, arguments).await,
         Command::AcceptClock { dry_run } => accept_clock(app, dry_run).await,
         Command::Backup(arguments) => backup::run(app, arguments).await,
         Command::Root => {
@@ -163,6 +210,28 @@ async fn restore(app: &mut App<'_>) -> Result<(), Error> {
         let Restored { replica, revision } = &restored;
         format!("replica {replica} starts again, and goes on alone from revision {revision}\n")
     })
+}
+
+async fn recover_messages(app: &mut App<'_>, arguments: RecoverMessages) -> Result<(), Error> {
+    let RecoverMessages { others_are_lost, dry_run, yes } = arguments;
+    let api = app.api()?;
+    let request = async |dry_run| {
+        let call =
+            |channel, request| async move { ClusterClient::new(channel).recover_messages(request).await };
+        let v1::RecoverMessagesResponse { replica, last_index, removed } =
+            api.change(v1::RecoverMessagesRequest { dry_run, others_are_lost }, call).await?;
+        Ok::<_, Error>(RecoveredMessages { dry_run, replica, last_index, removed })
+    };
+    if !dry_run && !yes {
+        let preview = request(true).await?.summary();
+        if !a_person_is_there() {
+            app.note(&format!("{preview}Repeat the command with --yes to confirm."));
+            return Err(Error::Declined);
+        }
+        confirm(app, preview.trim_end())?;
+    }
+    let recovered = request(dry_run).await?;
+    app.screen.either(&recovered, || recovered.summary())
 }
 
 async fn accept_clock(app: &mut App<'_>, dry_run: bool) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! `revoqctl audit replay`: what a restored cluster has to be told before it lets devices in.
+//! `revoqctl audit replay`: repeats the changes made after a backup, and opens the restored cluster.
 
 use std::path::PathBuf;
 
@@ -6,6 +6,7 @@ use clap::Args;
 use revoq_proto::v1;
 use revoq_proto::v1::backups_client::BackupsClient;
 use serde::Serialize;
+use tonic::Status;
 
 use super::backup::read_exports;
 use crate::api::Api;
@@ -15,32 +16,41 @@ use crate::progress::Progress;
 use crate::screen::rows;
 use crate::view::View;
 
-/// Entries in one call: it does them one after the other.
+/// The maximum number of entries in one request. The replica commits them one at a time.
 const ENTRIES: usize = 100;
-/// Bytes of records in one call, unless a single record has more. A message has room for them and for the texts.
+/// The maximum size of the records in one request, unless a single record is larger. This leaves room in a
+/// gRPC message for the text of the entries.
 const RECORD_BYTES: usize = 1024 * 1024;
+const OPEN: &str = "open the cluster with `revoqctl audit replay --finish`";
 
-/// What the command is given.
+/// The arguments of `audit replay`.
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// The lost cluster's audit log since the backup: exports in their order, or the folder of `cluster backup --keep`
-    #[arg(required_unless_present = "finish", value_name = "FILE|FOLDER")]
+    /// The lost cluster's audit log since the backup: exports in order, or the directory of `cluster backup --keep`
+    #[arg(required_unless_present = "finish", value_name = "FILE|DIRECTORY")]
     files: Vec<PathBuf>,
-    /// Go on where entries are missing, and list them
+    /// Continue if entries are missing, and list them
     #[arg(long)]
     skip_missing: bool,
-    /// That is all: let devices in, unless something is left to see to. Without files: let them in whatever is left
+    /// Open the cluster to devices, or fail if something needs your attention. Without files, open it regardless
     #[arg(long)]
     finish: bool,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Replayed {
-    /// The last entry in force.
+    /// The last entry that has been replayed.
     until: u64,
-    /// Devices are let in.
+    /// Whether the cluster is open.
     finished: bool,
+    /// The items that this run left.
     unfinished: Vec<Unfinished>,
+    /// The number of items that this and all earlier runs left.
+    #[serde(skip)]
+    unfinished_total: u64,
+    /// The highest entry that any run has submitted.
+    #[serde(skip)]
+    submitted: u64,
 }
 
 #[derive(Serialize)]
@@ -64,31 +74,37 @@ impl View for Unfinished {
     }
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
-/// [`Error::Status`], [`Error::Audit`].
+/// [`Error::Status`], also if `--finish` leaves the cluster closed; [`Error::Audit`].
 pub(super) async fn run(app: &mut App<'_>, arguments: Replay) -> Result<(), Error> {
     let Replay { files, skip_missing, finish } = arguments;
     let api = app.api()?.quiet();
-    let mut replayed = Replayed { until: 0, finished: false, unfinished: Vec::new() };
-    let entries = wire(read_exports(&files)?)?;
-    let progress = Progress::bar(entries.len() as u64, "audit entries");
-    let mut done = 0;
-    while done < entries.len() {
-        let entries = next_batch(&entries[done..]);
-        let request =
-            v1::ReplayRequest { entries: entries.to_vec(), skips_missing: skip_missing, is_complete: false };
-        replayed.take(call(&api, request).await?);
-        done += entries.len();
-        progress.set(done as u64);
+    let mut replayed = Replayed::default();
+    if let Err(error) = replayed.submit(&api, &wire(read_exports(&files)?)?, skip_missing).await {
+        if !replayed.unfinished.is_empty() {
+            // The next run skips these entries, and would not list them.
+            app.note(&format!("These entries need your attention:\n{}", rows(&replayed.unfinished)));
+        }
+        return Err(error);
     }
-    drop(progress);
-    if finish && replayed.unfinished.is_empty() {
+    let obstacle = replayed.obstacle();
+    if finish && (files.is_empty() || obstacle.is_none()) {
         replayed.take(call(&api, v1::ReplayRequest { is_complete: true, ..Default::default() }).await?);
         replayed.finished = true;
     }
-    app.screen.either(&replayed, || replayed.text())
+    if files.is_empty() {
+        app.warn(&replayed.warnings());
+    }
+    app.screen.either(&replayed, || replayed.text())?;
+    match obstacle {
+        Some(obstacle) if finish && !replayed.finished => Err(Status::failed_precondition(format!(
+            "the cluster stays closed, because {obstacle}. Resolve this, then {OPEN}"
+        ))
+        .into()),
+        _ => Ok(()),
+    }
 }
 
 fn next_batch(entries: &[v1::AuditEntry]) -> &[v1::AuditEntry] {
@@ -109,19 +125,66 @@ fn wire(entries: Vec<crate::view::AuditEntry>) -> Result<Vec<v1::AuditEntry>, Er
     entries.into_iter().map(entry).collect()
 }
 
-/// Asked again at will: what is in force already is passed over.
 async fn call(api: &Api, request: v1::ReplayRequest) -> Result<v1::ReplayResponse, Error> {
     api.change(request, |channel, request| async move { BackupsClient::new(channel).replay(request).await })
         .await
 }
 
 impl Replayed {
+    async fn submit(
+        &mut self,
+        api: &Api,
+        entries: &[v1::AuditEntry],
+        skips_missing: bool,
+    ) -> Result<(), Error> {
+        // An empty request returns the results of earlier runs.
+        self.take(call(api, v1::ReplayRequest::default()).await?);
+        let progress = Progress::bar(entries.len() as u64, "audit entries");
+        let mut done = 0;
+        while done < entries.len() {
+            let batch = next_batch(&entries[done..]);
+            self.take(
+                call(api, v1::ReplayRequest { entries: batch.to_vec(), skips_missing, is_complete: false })
+                    .await?,
+            );
+            done += batch.len();
+            progress.set(done as u64);
+        }
+        Ok(())
+    }
+
     fn take(&mut self, answer: v1::ReplayResponse) {
-        self.until = answer.until;
+        (self.until, self.submitted, self.unfinished_total) =
+            (answer.until, answer.submitted, answer.unfinished_total);
         self.unfinished.extend(answer.unfinished.into_iter().map(|left| {
             let v1::replay_response::Unfinished { number, action, subject, reason } = left;
             Unfinished { number, action, subject, reason }
         }));
+    }
+
+    /// Why only an explicit `--finish` without files may open the cluster.
+    fn obstacle(&self) -> Option<String> {
+        match self.unfinished_total {
+            _ if !self.unfinished.is_empty() => Some("the listed entries need your attention".to_owned()),
+            0 => self.failure(),
+            count => Some(format!("an earlier run listed entries that need your attention ({count} in all)")),
+        }
+    }
+
+    fn failure(&self) -> Option<String> {
+        let (first, last) = (self.until + 1, self.submitted);
+        (first <= last)
+            .then(|| format!("an earlier replay failed, and did not complete entries {first} to {last}"))
+    }
+
+    /// The warnings of `--finish` without files. The cluster cannot know of a run that failed to read its
+    /// files, so the last warning is unconditional.
+    fn warnings(&self) -> Vec<String> {
+        let general = format!(
+            "a credential that the lost cluster denied after audit entry {} may be valid again; if there is one, deny it now",
+            self.until
+        );
+        self.failure().into_iter().chain([general]).collect()
     }
 
     fn text(&self) -> String {
@@ -129,10 +192,9 @@ impl Replayed {
         if self.finished {
             return format!("{until}; devices are let in\n");
         }
-        let next = "let devices in with `revoqctl audit replay --finish`";
         if self.unfinished.is_empty() {
-            return format!("{until}; if there is no more, {next}\n");
+            return format!("{until}; if there is no more, {OPEN}\n");
         }
-        format!("{until}. See to these, then {next}\n{}", rows(&self.unfinished))
+        format!("{until}. Resolve these, then {OPEN}\n{}", rows(&self.unfinished))
     }
 }

@@ -11,10 +11,10 @@ use crate::backup::Parts;
 use crate::error::Error;
 use crate::operations::{Replay, Unfinished};
 
-/// Entries of the audit log in one answer.
+/// The maximum number of audit entries in one response.
 const AUDIT_PAGE: u32 = 1_000;
 
-/// The service of a replica, which may have a secret.
+/// The `Backups` service. Without a secret, it can only replay.
 pub(crate) struct Backups {
     api: Api,
     secret: Option<Secret>,
@@ -36,16 +36,17 @@ impl Service for Backups {
     type TakeBySecretStream = Parts;
 
     async fn take(&self, request: Request<v1::TakeBackupRequest>) -> Result<Response<Parts>, Status> {
-        let (caller, _) = call(request);
-        answer(self.api.operations.take_backup(&caller, self.secret.as_ref())).await
+        let (caller, v1::TakeBackupRequest { includes_messages, .. }) = call(request);
+        answer(self.api.operations.take_backup(&caller, self.secret.as_ref(), includes_messages)).await
     }
 
     async fn take_by_secret(
         &self,
         request: Request<v1::TakeBackupRequest>,
     ) -> Result<Response<Parts>, Status> {
-        self.check(&request.get_ref().proof)?;
-        answer(self.api.operations.take_backup(&Caller::Local, self.secret.as_ref())).await
+        let v1::TakeBackupRequest { proof, includes_messages } = request.into_inner();
+        self.check(&proof)?;
+        answer(self.api.operations.take_backup(&Caller::Local, self.secret.as_ref(), includes_messages)).await
     }
 
     async fn audit_by_secret(
@@ -66,12 +67,17 @@ impl Service for Backups {
         answer(async {
             let entries = entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?;
             let how = Replay { skips_missing, is_complete };
-            let (until, unfinished) = self.api.operations.replay(&caller, entries, how).await?;
-            let unfinished = unfinished.into_iter().map(|left| {
+            let replayed = self.api.operations.replay(&caller, entries, how).await?;
+            let unfinished = replayed.unfinished.into_iter().map(|left| {
                 let Unfinished { number, action, subject, reason } = left;
                 v1::replay_response::Unfinished { number, action, subject, reason }
             });
-            Ok::<_, Error>(v1::ReplayResponse { until, unfinished: unfinished.collect() })
+            Ok::<_, Error>(v1::ReplayResponse {
+                until: replayed.until,
+                unfinished: unfinished.collect(),
+                unfinished_total: replayed.progress.unfinished,
+                submitted: replayed.progress.submitted,
+            })
         })
         .await
     }

@@ -1,21 +1,27 @@
-//! Backups of the credentials' state, and clusters that begin with one.
+//! Taking backups, and bootstrapping a cluster from one.
 //!
-//! A backup is a line of text ([`Header`](revoq_proto::backup::Header)), a salt, and [sealed](seal) chunks: the key-encryption key, then
-//! all rows at one revision. Who has the replicas' secret can open it, and nobody else.
+//! A backup file consists of a line of text ([`Summary`](revoq_proto::backup::Summary)), a salt, and
+//! [sealed](seal) chunks, which only the replicas' secret opens:
 //!
-//! A replica that would found a cluster can be given a backup instead ([`restore`]). Authority and keys are the same then, so all
-//! certificates stay valid. The log begins far above the revision of the backup: what a broker node has seen of the lost cluster is older.
-//! No device is let in before `Operations::replay` was told what the lost cluster did after the backup.
+//! 1. the key-encryption key;
+//! 2. the rows of the credential state at one revision, in one or more chunks;
+//! 3. in version 2, an empty chunk followed by the rows of the message log at one index.
+//!
+//! Both directions stream the file, and hold only a few chunks in memory.
+//!
+//! A [restored](restore) cluster has the same authorities and keys, so all certificates stay valid. Its logs
+//! start far above the indexes in the backup, and thus above anything that a broker node has seen of the lost
+//! cluster. No device can connect until `Operations::replay` has repeated the changes made after the backup.
 
 mod restore;
 mod seal;
 mod take;
 
 pub(crate) use restore::{AWAITS_REPLAY, restore};
-pub(crate) use take::{Parts, take};
+pub(crate) use take::{Contents, Parts, take};
 
-/// Bytes of rows in a chunk; a single row may exceed it.
+/// A chunk ends with the row that takes it above this size, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Key and value.
+/// A key and its value.
 type Row = (minicbor::bytes::ByteVec, minicbor::bytes::ByteVec);

@@ -1,13 +1,17 @@
-//! A cluster that begins with a backup.
+//! Bootstrapping a cluster from a backup.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::BufReader;
 use std::path::Path;
 use std::sync::Arc;
 
 use revoq_consensus::{Beginning, StateReader, Store};
-use revoq_credentials::{Command, Millis, NodeId, Operation, Revision, apply, features, query};
+use revoq_credentials::{Command, Millis, NodeId, Operation, Outcome, Revision, apply, features, query};
+use revoq_proto::backup::Summary;
 use revoq_proto::secret::Secret;
+use revoq_rows::{Pending, ReadError, Reader, Rows};
+use tracing::info;
+use zeroize::Zeroizing;
 
 use super::Row;
 use super::seal::Opener;
@@ -16,61 +20,91 @@ use crate::config::Config;
 use crate::data::{DataFolder, Member};
 use crate::error::Error;
 use crate::founding::{Issued, Roster};
+use crate::memory::MemoryBudget;
 use crate::replica::GROUP;
 use crate::seal::KeyEncryptionKey;
 use crate::signer::{ClusterAuthority, ClusterRole, FileSigner};
 use crate::tickets::fresh_ticket_keys;
 
-/// What is to be done before devices are let in.
-pub(crate) const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and lets no device in before it knows what was denied \
-     after that: `revoqctl audit replay`, with the data folder of a replica as the context";
+/// Why a restored cluster is closed, and how to open it.
+pub(crate) const AWAITS_REPLAY: &str = "the cluster was restored from a backup, and accepts no device until the later changes are \
+     replayed: run `revoqctl audit replay` with a replica's data directory as the context";
 
-/// Revisions that are skipped. The lost cluster has reached fewer since the backup: broker nodes that know them ask for everything anew.
+/// The restored credential log skips this many revisions, so that it starts above the lost one.
 const REVISIONS_SKIPPED: u64 = 1_000_000_000;
+/// Like a recovered message log, a restored one starts at the time in ms multiplied by this. No log grows that
+/// fast, so it starts above the lost log however old the backup is.
+const MESSAGE_INDEXES_PER_MS: u64 = 64;
 
-/// Fills the data folder of the first replica. `member` is what it is, but for its number and its cluster.
+/// Fills the data directory of the first replica. Returns `member` with its node number and cluster name.
 pub(crate) async fn restore(
     config: &Config,
     (path, secret): (&Path, &Secret),
     data: &DataFolder,
-    member: Member,
+    mut member: Member,
     now: Millis,
 ) -> Result<Member, Error> {
-    let refused = |reason: String| Error::Backup { path: path.to_owned(), reason };
     let file = File::open(path).map_err(Error::file(path))?;
-    let (header, mut backup) = Opener::new(secret, BufReader::new(file)).map_err(refused)?;
-    let key = backup.next().map_err(refused)?.unwrap_or_default();
+    let (summary, mut chunks) = Opener::new(secret, BufReader::new(file)).map_err(unusable(path))?;
+    let key = Zeroizing::new(chunks.next().map_err(unusable(path))?.unwrap_or_default());
     let key = Arc::new(KeyEncryptionKey::from_bytes(&key)?);
+    info!(backup = %path.display(), time = %summary.header.time, messages = summary.messages.is_some(), "restoring");
     data.begin_founding()?;
     data.write_key_encryption_key(&key)?;
-    let store = Store::open(data.state())?;
-    let mut restored = member;
-    let begin = |reader: &StateReader| {
-        let founder = Founder { config, data, key, now };
-        let made = (Revision(header.revision), header.time);
-        founder.begin(reader, made, &mut restored)
-    };
-    store.seed(GROUP, rows(backup, &refused), begin).await?;
+
+    let memory = MemoryBudget::of(&config.limits);
+    let store = Store::open_with(data.state(), memory.credential_store())?;
+    let begin =
+        |reader: &StateReader| Founder { config, data, key, now }.begin(reader, &summary, &mut member);
+    store.seed(GROUP, Section::new(&mut chunks, path), begin).await?;
     store.close().await;
-    tracing::info!(backup = %path.display(), revision = header.revision, time = %header.time, "restored: {AWAITS_REPLAY}");
-    Ok(restored)
+
+    if let Some(applied) = summary.messages {
+        // Sessions keep their holders. The leader finds those processes lost, as after any crash.
+        let index = (now.max(summary.header.time).0 * MESSAGE_INDEXES_PER_MS).max(applied + 1);
+        let beginning =
+            Beginning { index, node: member.node, address: member.address.clone(), writes: Vec::new() };
+        let store = Store::open_with(data.messages(), memory.message_store())?;
+        store.seed(crate::messages::GROUP, Section::new(&mut chunks, path), |_| Ok(beginning)).await?;
+        store.close().await;
+    }
+    info!(revision = summary.header.revision, "{AWAITS_REPLAY}");
+    Ok(member)
 }
 
-fn rows<R: BufRead>(
-    mut backup: Opener<R>,
-    refused: &impl Fn(String) -> Error,
-) -> impl Iterator<Item = Result<(Vec<u8>, Vec<u8>), Error>> {
-    let chunks = std::iter::from_fn(move || backup.next().transpose());
-    chunks.flat_map(move |chunk| {
-        let rows = chunk.and_then(|chunk| {
-            revoq_rows::decode::<Vec<Row>>(&chunk)
-                .map_err(|error| format!("its rows cannot be read: {error}"))
-        });
-        match rows {
-            Ok(rows) => rows.into_iter().map(|(key, value)| Ok((key.into(), value.into()))).collect(),
-            Err(reason) => vec![Err(refused(reason))],
+fn unusable(path: &Path) -> impl Fn(String) -> Error {
+    move |reason| Error::Backup { path: path.to_owned(), reason }
+}
+
+/// The rows of one state. They end at an empty chunk or at the end of the file.
+struct Section<'a> {
+    chunks: &'a mut Opener<BufReader<File>>,
+    path: &'a Path,
+    rows: std::vec::IntoIter<Row>,
+}
+
+impl<'a> Section<'a> {
+    fn new(chunks: &'a mut Opener<BufReader<File>>, path: &'a Path) -> Section<'a> {
+        Section { chunks, path, rows: Vec::new().into_iter() }
+    }
+
+    fn next_row(&mut self) -> Result<Option<Row>, String> {
+        while self.rows.as_slice().is_empty() {
+            let Some(chunk) = self.chunks.next()?.filter(|chunk| !chunk.is_empty()) else { return Ok(None) };
+            let rows = revoq_rows::decode::<Vec<Row>>(&chunk);
+            self.rows = rows.map_err(|error| format!("its rows cannot be read: {error}"))?.into_iter();
         }
-    })
+        Ok(self.rows.next())
+    }
+}
+
+impl Iterator for Section<'_> {
+    type Item = Result<(Vec<u8>, Vec<u8>), Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let row = self.next_row().transpose()?;
+        Some(row.map(|(key, value)| (key.into(), value.into())).map_err(unusable(self.path)))
+    }
 }
 
 struct Founder<'a> {
@@ -81,13 +115,8 @@ struct Founder<'a> {
 }
 
 impl Founder<'_> {
-    /// Makes the replica's certificate, and puts it in the place of the lost ones.
-    fn begin(
-        self,
-        reader: &StateReader,
-        (revision, time): (Revision, Millis),
-        member: &mut Member,
-    ) -> Result<Beginning, Error> {
+    /// Issues this replica's certificate, and replaces the lost replicas with it.
+    fn begin(self, reader: &StateReader, summary: &Summary, member: &mut Member) -> Result<Beginning, Error> {
         let Founder { config, data, key, now } = self;
         let known = features::known();
         let unknown: Vec<_> =
@@ -101,15 +130,47 @@ impl Founder<'_> {
         let authority = ClusterAuthority::open(FileSigner::new(key), &cluster)?;
         let replica = Issued::new(&authority, ClusterRole::Replica, &member.name, None, now)?;
         data.write_identity(&replica.identity(&authority))?;
-        // Its number follows from those that the lost cluster gave.
+        // `Restore` assigns the node number.
         let node = replica.node(NodeId::default(), member, now)?;
         let replicas = config.replicas.as_ref().map(Roster::seats).unwrap_or_default();
-        let operation = Operation::Restore { node, replicas, ticket_keys, revision, time };
+        let (revision, time) = (Revision(summary.header.revision), summary.header.time);
         let index = revision.0 + REVISIONS_SKIPPED;
-        let command = Command::new(Caller::Local.to_string(), now, operation);
-        let applied = apply(reader, Revision(index), &command)?;
-        let node = applied.result?.node.unwrap_or_default().0;
-        (member.node, member.cluster) = (node, cluster.name);
-        Ok(Beginning { index, node, address: member.address.clone(), writes: applied.writes })
+        let mut state = InitialState { backup: reader, changes: Pending::default(), index, now };
+        let restored = state.apply(Operation::Restore { node, replicas, ticket_keys, revision, time })?;
+        let node = restored.node.unwrap_or_default();
+        if summary.messages.is_some() {
+            // Otherwise whichever replica leads first would bootstrap a second, empty message log.
+            state.apply(Operation::FoundMessages { replica: node })?;
+        }
+        (member.node, member.cluster) = (node.0, cluster.name);
+        let writes = state.changes.into_writes().collect();
+        Ok(Beginning { index, node: node.0, address: member.address.clone(), writes })
+    }
+}
+
+/// The credential state of the backup, with the commands that precede the first entry of the restored log.
+struct InitialState<'a> {
+    backup: &'a StateReader,
+    changes: Pending,
+    index: u64,
+    now: Millis,
+}
+
+impl InitialState<'_> {
+    fn apply(&mut self, operation: Operation) -> Result<Outcome, Error> {
+        let command = Command::new(Caller::Local.to_string(), self.now, operation);
+        let applied = apply(&*self, Revision(self.index), &command)?;
+        self.changes.extend(applied.writes);
+        Ok(applied.result?)
+    }
+}
+
+impl Reader for InitialState<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        self.changes.get(key, self.backup)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
+        self.changes.scan(from, to, limit, self.backup)
     }
 }

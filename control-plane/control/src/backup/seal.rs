@@ -1,23 +1,23 @@
-//! Sealing in chunks: a file that was cut, put together anew or changed is refused.
+//! Authenticated encryption in chunks, which detects a truncated, reordered or modified file.
 //!
-//! Each file has a key of its own, by its salt. The nonce of a chunk is its number and whether it is the last, so none is used twice, and
-//! none opens in another place. The line before the salt is authenticated with each chunk.
+//! Each file has its own key, derived from its salt. A chunk's nonce is its number and whether it is the last,
+//! so no nonce is reused and a chunk opens only in its own place. The first line of the file is authenticated
+//! with every chunk.
 
 use std::io::{BufRead, Read as _};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::rand;
-use revoq_proto::backup::{Header, LINE_BYTES_MAX};
+use revoq_proto::backup::{LINE_BYTES_MAX, Summary};
 use revoq_proto::secret::Secret;
-use zeroize::Zeroizing;
 
 use crate::error::Error;
 
 const SALT_BYTES: usize = 32;
-/// A chunk begins with its length, of which this bit says that no other follows.
+/// A chunk starts with its length. This bit of the length marks the last chunk.
 const LAST: u32 = 1 << 31;
-/// Of a sealed chunk: a row is no longer than a command, which has little more than 1 MiB.
-const SEALED_BYTES_MAX: u32 = 8 * 1024 * 1024;
+/// The maximum size of a sealed chunk. The largest row is a message, of at most 17 MiB.
+const SEALED_BYTES_MAX: u32 = 32 * 1024 * 1024;
 
 struct Chunks {
     key: LessSafeKey,
@@ -44,11 +44,11 @@ impl Chunks {
 pub(super) struct Sealer(Chunks);
 
 impl Sealer {
-    /// Also gives the beginning of the file.
-    pub(super) fn new(secret: &Secret, header: &Header) -> Result<(Sealer, Vec<u8>), Error> {
+    /// Also returns the start of the file, which precedes the first chunk.
+    pub(super) fn new(secret: &Secret, summary: &Summary) -> Result<(Sealer, Vec<u8>), Error> {
         let mut salt = [0; SALT_BYTES];
         rand::fill(&mut salt).map_err(|_| Error::Randomness)?;
-        let line = format!("{header}\n").into_bytes();
+        let line = format!("{summary}\n").into_bytes();
         let beginning = [line.as_slice(), &salt].concat();
         Ok((Sealer(Chunks::new(secret, &salt, line)?), beginning))
     }
@@ -71,21 +71,20 @@ pub(super) struct Opener<R> {
 }
 
 impl<R: BufRead> Opener<R> {
-    /// What the file says of itself, and what opens the rest. The errors are for people, and don't name the file.
-    pub(super) fn new(secret: &Secret, mut source: R) -> Result<(Header, Opener<R>), String> {
+    /// Reads the start of the file. Errors are for the operator, and do not name the file.
+    pub(super) fn new(secret: &Secret, mut source: R) -> Result<(Summary, Opener<R>), String> {
         let mut line = Vec::new();
         let limit = LINE_BYTES_MAX as u64;
         (&mut source).take(limit).read_until(b'\n', &mut line).map_err(|error| error.to_string())?;
-        let header = std::str::from_utf8(&line).ok().and_then(Header::parse);
-        let header = header.ok_or("this is no backup, or one of a later version")?;
+        let summary = Summary::parse(&line).ok_or("this is not a backup, or a later release wrote it")?;
         let mut salt = [0; SALT_BYTES];
         source.read_exact(&mut salt).map_err(cut)?;
         let chunks = Chunks::new(secret, &salt, line).map_err(|error| error.to_string())?;
-        Ok((header, Opener { chunks, source, is_over: false }))
+        Ok((summary, Opener { chunks, source, is_over: false }))
     }
 
-    /// `None` after the last.
-    pub(super) fn next(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
+    /// Returns the next chunk, or `None` after the last.
+    pub(super) fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         if self.is_over {
             return Ok(None);
         }
@@ -96,7 +95,7 @@ impl<R: BufRead> Opener<R> {
         if length > SEALED_BYTES_MAX {
             return Err(REFUSED.to_owned());
         }
-        let mut chunk = Zeroizing::new(vec![0; length as usize]);
+        let mut chunk = vec![0; length as usize];
         self.source.read_exact(&mut chunk).map_err(cut)?;
         let nonce = self.chunks.next_nonce(is_last);
         let opened = self.chunks.key.open_in_place(nonce, Aad::from(&self.chunks.line), &mut chunk);
@@ -123,6 +122,7 @@ fn cut(error: std::io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use revoq_credentials::Millis;
+    use revoq_proto::backup::Header;
 
     use super::*;
 
@@ -132,10 +132,11 @@ mod tests {
         Secret::parse(text).expect("long enough")
     }
 
-    /// The beginning, and three chunks.
+    /// Returns the start of a file and three chunks.
     fn sealed() -> Vec<Vec<u8>> {
         let header = Header { cluster: "plant".into(), revision: 7, audit: 5, time: Millis(0) };
-        let (mut sealer, beginning) = Sealer::new(&secret(SECRET), &header).expect("seals");
+        let summary = Summary { header, messages: Some(9) };
+        let (mut sealer, beginning) = Sealer::new(&secret(SECRET), &summary).expect("seals");
         let mut seal = |text: &str, is_last| sealer.seal(text.into(), is_last).expect("seals");
         vec![beginning, seal("one", false), seal("two", false), seal("three", true)]
     }

@@ -1,11 +1,11 @@
-//! Making a backup.
+//! Taking a backup.
 
-use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use revoq_consensus::StateReader;
 use revoq_credentials::{Millis, query};
-use revoq_proto::backup::Header;
+use revoq_proto::backup::{Header, Summary};
 use revoq_proto::secret::Secret;
 use revoq_proto::v1::BackupPart;
 use tokio::sync::mpsc;
@@ -17,21 +17,27 @@ use super::{CHUNK_BYTES, Row};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 
-/// Parts that may wait for the network.
-const QUEUE: usize = 4;
+/// The maximum number of parts queued for the network.
+const QUEUED_PARTS_MAX: usize = 4;
+/// The maximum size of a part, in bytes. A chunk with a large row would not fit in a gRPC message.
+const PART_BYTES_MAX: usize = 1024 * 1024;
 
 /// The parts of the file.
 pub(crate) type Parts = ReceiverStream<Result<BackupPart, Status>>;
 
-/// Seals what `reader` sees. It is read as fast as the parts are taken.
-pub(crate) fn take(reader: StateReader, key: Arc<KeyEncryptionKey>, secret: Secret, now: Millis) -> Parts {
-    let (sender, receiver) = mpsc::channel(QUEUE);
+/// The states to back up.
+pub(crate) struct Contents {
+    /// Must not be older than `messages`, so that it has every tenant and credential that a session names.
+    pub(crate) credentials: StateReader,
+    pub(crate) messages: Option<StateReader>,
+}
+
+/// Streams a backup. Rows are read only as fast as the caller consumes the parts.
+pub(crate) fn take(contents: Contents, key: Arc<KeyEncryptionKey>, secret: Secret, now: Millis) -> Parts {
+    let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     tokio::task::spawn_blocking(move || {
-        // False: nobody listens any more.
-        let mut send = |data: Vec<u8>, is_last| {
-            sender.blocking_send(Ok(BackupPart { data: data.into(), is_last })).is_ok()
-        };
-        if let Err(error) = write(&reader, &key, &secret, now, &mut send) {
+        if let Err(error) = write(contents, &key, &secret, now, &sender) {
+            // This fails if the error is that the caller has gone.
             let _ = sender.blocking_send(Err(error.into()));
         }
     });
@@ -39,37 +45,66 @@ pub(crate) fn take(reader: StateReader, key: Arc<KeyEncryptionKey>, secret: Secr
 }
 
 fn write(
-    reader: &StateReader,
+    Contents { credentials, messages }: Contents,
     key: &KeyEncryptionKey,
     secret: &Secret,
     time: Millis,
-    send: &mut impl FnMut(Vec<u8>, bool) -> bool,
+    parts: &mpsc::Sender<Result<BackupPart, Status>>,
 ) -> Result<(), Error> {
     let header = Header {
-        cluster: query::cluster(reader)?.map(|cluster| cluster.name).unwrap_or_default(),
-        revision: reader.applied(),
-        audit: query::audit_head(reader)?.map_or(0, |head| head.number),
+        cluster: query::cluster(&credentials)?.map(|cluster| cluster.name).unwrap_or_default(),
+        revision: credentials.applied(),
+        audit: query::audit_head(&credentials)?.map_or(0, |head| head.number),
         time,
     };
-    let (mut sealer, beginning) = Sealer::new(secret, &header)?;
-    if !send(beginning, false) || !send(sealer.seal(key.bytes().to_vec(), false)?, false) {
-        return Ok(());
+    let summary = Summary { header, messages: messages.as_ref().map(StateReader::applied) };
+    let (sealer, start) = Sealer::new(secret, &summary)?;
+    let mut writer = Writer { sealer, parts };
+    writer.send(start.into(), false)?;
+    writer.chunk(key.bytes().to_vec(), false)?;
+    writer.rows(&credentials, messages.is_none())?;
+    // The message log can take minutes, and a reader pins its state.
+    drop(credentials);
+    let Some(messages) = messages else { return Ok(()) };
+    writer.chunk(Vec::new(), false)?;
+    writer.rows(&messages, true)
+}
+
+/// Seals chunks and queues them for the caller. In each method, `is_last` ends the file.
+struct Writer<'a> {
+    sealer: Sealer,
+    parts: &'a mpsc::Sender<Result<BackupPart, Status>>,
+}
+
+impl Writer<'_> {
+    fn rows(&mut self, reader: &StateReader, is_last: bool) -> Result<(), Error> {
+        let (mut rows, mut bytes, mut sent) = (Vec::<Row>::new(), 0, Ok(()));
+        let read = reader.each_row(|key, value| {
+            rows.push((key.to_vec().into(), value.to_vec().into()));
+            bytes += key.len() + value.len();
+            if bytes > CHUNK_BYTES {
+                let chunk = revoq_rows::encode(&std::mem::take(&mut rows));
+                bytes = 0;
+                sent = self.chunk(chunk, false);
+            }
+            Ok(sent.is_ok())
+        });
+        read.map_err(|error| Error::corrupt("the state", error))?;
+        sent?;
+        self.chunk(revoq_rows::encode(&rows), is_last)
     }
-    let (mut rows, mut bytes): (Vec<Row>, usize) = (Vec::new(), 0);
-    let mut is_heard = true;
-    let read = reader.each_row(|key, value| {
-        rows.push((key.to_vec().into(), value.to_vec().into()));
-        bytes += key.len() + value.len();
-        if bytes > CHUNK_BYTES {
-            let chunk = revoq_rows::encode(&std::mem::take(&mut rows));
-            is_heard = send(sealer.seal(chunk, false).map_err(io::Error::other)?, false);
-            bytes = 0;
+
+    fn chunk(&mut self, chunk: Vec<u8>, is_last: bool) -> Result<(), Error> {
+        let sealed = self.sealer.seal(chunk, is_last)?;
+        self.send(sealed.into(), is_last)
+    }
+
+    fn send(&self, mut rest: Bytes, is_last: bool) -> Result<(), Error> {
+        while !rest.is_empty() {
+            let data = rest.split_to(rest.len().min(PART_BYTES_MAX));
+            let sent = self.parts.blocking_send(Ok(BackupPart { data, is_last: is_last && rest.is_empty() }));
+            sent.map_err(|_| Error::Unavailable("the caller has cancelled the backup".to_owned()))?;
         }
-        Ok(is_heard)
-    });
-    read.map_err(|error| Error::corrupt("the state", error))?;
-    if is_heard {
-        send(sealer.seal(revoq_rows::encode(&rows), true)?, true);
+        Ok(())
     }
-    Ok(())
 }

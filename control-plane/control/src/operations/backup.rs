@@ -1,17 +1,20 @@
-//! Backups, and what a restored cluster has to be told before it lets devices in.
+//! Backups, and the audit log replay that opens a restored cluster.
 
 use revoq_credentials::audit::Verifier;
 use revoq_credentials::query::{self, AuditHead};
 use revoq_credentials::replay::redo;
-use revoq_credentials::{AuditEntry, Certificate, Operation, Refusal};
+use revoq_credentials::{AuditEntry, Certificate, Operation, Refusal, ReplayProgress};
 use revoq_proto::secret::Secret;
 
 use super::{Asked, Operations, precautions};
 use crate::access::{Action, Caller, Permit, Reach};
-use crate::backup::{Parts, take};
+use crate::backup::{Contents, Parts, take};
 use crate::error::Error;
 
-/// An entry of the lost cluster's audit log that people have to see to.
+const NO_MESSAGE_LOG: &str = "this cluster has no message log, because its broker nodes keep sessions in memory \
+     (`sessions = node`): back it up without --messages";
+
+/// An entry of the lost cluster's audit log that needs an administrator's attention.
 pub(crate) struct Unfinished {
     pub(crate) number: u64,
     pub(crate) action: String,
@@ -19,48 +22,75 @@ pub(crate) struct Unfinished {
     pub(crate) reason: String,
 }
 
-/// How the entries of an audit log are taken.
+/// The options of a replay request.
 #[derive(Clone, Copy)]
 pub(crate) struct Replay {
-    /// Where some are missing, those after them count all the same.
+    /// Continue if entries are missing.
     pub(crate) skips_missing: bool,
-    /// No others are to come.
+    /// No more entries follow.
     pub(crate) is_complete: bool,
 }
 
+/// The result of a replay request.
+pub(crate) struct Replayed {
+    /// The last entry that has been replayed.
+    pub(crate) until: u64,
+    /// The items that this request left.
+    pub(crate) unfinished: Vec<Unfinished>,
+    /// Covers this and all earlier requests.
+    pub(crate) progress: ReplayProgress,
+}
+
 impl Operations {
-    /// Everything but messages, sealed.
-    pub(crate) async fn take_backup(&self, caller: &Caller, secret: Option<&Secret>) -> Result<Parts, Error> {
+    /// Streams an encrypted backup of the credential state, and optionally of the message log.
+    pub(crate) async fn take_backup(
+        &self,
+        caller: &Caller,
+        secret: Option<&Secret>,
+        includes_messages: bool,
+    ) -> Result<Parts, Error> {
         let permit = self.access.permit(caller, Action::TakeBackup, Reach::Cluster)?;
         let secret = secret.ok_or_else(|| {
-            let text = "a backup is sealed with a key that follows from the replicas' `secret`, and this replica has none: \
-                        give all of them the same one";
+            let text = "a backup is encrypted with a key derived from the replicas' `secret`, and this replica has none: \
+                        configure the same secret on all replicas";
             Error::Precondition(text.to_owned())
         })?;
-        self.audit(permit, "cluster.backup", "cluster".to_owned(), String::new()).await?;
-        let reader = self.read(permit).await?;
-        Ok(take(reader, self.key_encryption_key.clone(), secret.clone(), self.now()))
+        let (messages, detail) = match includes_messages {
+            true => (Some(self.read_messages(permit, NO_MESSAGE_LOG).await?.messages), "with messages"),
+            false => (None, ""),
+        };
+        self.audit(permit, "cluster.backup", "cluster".to_owned(), detail.to_owned()).await?;
+        let contents = Contents { credentials: self.read(permit).await?, messages };
+        Ok(take(contents, self.key_encryption_key.clone(), secret.clone(), self.now()))
     }
 
-    /// Does once more what the audit log of a lost cluster says. Returns the number of its last entry in force, and what is left.
+    /// Repeats entries of a lost cluster's audit log.
     pub(crate) async fn replay(
         &self,
         caller: &Caller,
-        entries: Vec<AuditEntry>,
+        mut entries: Vec<AuditEntry>,
         how: Replay,
-    ) -> Result<(u64, Vec<Unfinished>), Error> {
+    ) -> Result<Replayed, Error> {
         let permit = self.access.permit(caller, Action::Replay, Reach::Cluster)?;
         let restored = query::restored(&self.read(permit).await?)?;
         let restored = restored.ok_or_else(|| {
-            Error::Precondition(
-                "the cluster waits for no audit log: it was not restored, or devices are let in".to_owned(),
-            )
+            let text = "there is nothing to replay: the cluster was not restored, or its replay has finished";
+            Error::Precondition(text.to_owned())
         })?;
         self.plane.migrate().await?;
-        let mut until = restored.replayed;
+        let note = |until, is_complete, progress| {
+            self.change(permit, Operation::NoteReplay { until, is_complete, progress: Some(progress) })
+        };
+        let (mut until, mut progress) = (restored.replayed, restored.progress.unwrap_or_default());
+        entries.retain(|entry| entry.number > until.number);
+        if let Some(last) = entries.last() {
+            // Recorded first, so that any kind of failure leaves a trace.
+            progress.submitted = progress.submitted.max(last.number);
+            note(until, false, progress).await?;
+        }
         let mut verifier = Verifier::after(until.number, until.hash);
         let mut unfinished = Vec::new();
-        for entry in entries.into_iter().filter(|entry| entry.number > restored.replayed.number) {
+        for entry in entries {
             if how.skips_missing && entry.number > until.number + 1 {
                 verifier = Verifier::new();
                 unfinished.push(Unfinished::missing(until.number + 1, entry.number - 1));
@@ -75,11 +105,11 @@ impl Operations {
             until = AuditHead { number: entry.number, hash: entry.hash };
             unfinished.extend(Box::pin(self.redo(permit, entry)).await?);
         }
+        progress.unfinished += unfinished.len() as u64;
         if until != restored.replayed || how.is_complete {
-            let is_complete = how.is_complete;
-            self.change(permit, Operation::NoteReplay { until, is_complete }).await?;
+            note(until, how.is_complete, progress).await?;
         }
-        Ok((until.number, unfinished))
+        Ok(Replayed { until: until.number, unfinished, progress })
     }
 
     async fn redo(&self, permit: Permit<'_>, entry: AuditEntry) -> Result<Vec<Unfinished>, Error> {
@@ -133,7 +163,7 @@ impl Operations {
     }
 }
 
-/// It was done before, or concerns something that nobody gets in with, because it is not there.
+/// Whether the change is already in effect, or concerns something that does not exist and so grants no access.
 fn is_so_already(error: &Error) -> bool {
     matches!(
         error,

@@ -128,6 +128,9 @@ fn carry_out(txn: &mut Transaction<'_>, operation: &Operation) -> Result<Done, E
             transitions::change(txn, selector, *transition, comment)
         }
         SetSetting { key, value, before } => settings::set(txn, key, value.as_deref(), before.as_deref()),
+        SetQuota { tenant, key, value, before } => {
+            settings::set_quota(txn, tenant.as_ref(), key, value.as_deref(), before.as_deref())
+        }
         WithholdPayloads { before } => settings::withhold_payloads(txn, before.as_deref()),
         RecordUsage { used, time } => usage::record(txn, used, *time),
         CreateJoinToken { token } => nodes::create_token(txn, token),
@@ -171,7 +174,7 @@ fn carry_out(txn: &mut Transaction<'_>, operation: &Operation) -> Result<Done, E
             restore::restore(txn, node, replicas, ticket_keys, (*revision, *time))
         }
         Recall { certificate } => restore::recall(txn, certificate),
-        NoteReplay { until, is_complete } => restore::note(txn, *until, *is_complete),
+        NoteReplay { until, is_complete, progress } => restore::note(txn, *until, *is_complete, *progress),
         SignIn { step } => sign_ins::step(txn, step),
         KeepFences { fences, until } => kept_fences::keep(txn, fences, *until),
         Repair {} => repair::step(txn),

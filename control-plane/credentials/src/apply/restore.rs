@@ -8,7 +8,7 @@ use crate::keys;
 use crate::outcome::{Error, Refusal};
 use crate::query::{self, AuditHead};
 use crate::records::{Node, NodeKind, SealedTicketKeys, Seat};
-use crate::restored::{RecalledCertificate, Restored};
+use crate::restored::{RecalledCertificate, ReplayProgress, Restored};
 use crate::state::Status;
 use crate::transaction::{Draft, Transaction};
 use crate::x509;
@@ -39,7 +39,7 @@ pub(super) fn restore(
     transaction.put(keys::seats(), seats);
     transaction.delete(keys::messages_founder());
     let replayed = query::audit_head(transaction)?.unwrap_or(AuditHead { number: 0, hash: audit::GENESIS });
-    transaction.put(keys::restored(), &Restored { revision, time, replayed });
+    transaction.put(keys::restored(), &Restored { revision, time, replayed, progress: None });
     transaction.entries.push(Draft {
         subject: "cluster".to_owned(),
         detail: format!("from the backup of {time}, revision {revision}; replica {id} ({})", node.name),
@@ -100,10 +100,11 @@ pub(super) fn note(
     transaction: &mut Transaction<'_>,
     until: AuditHead,
     is_complete: bool,
+    progress: Option<ReplayProgress>,
 ) -> Result<Done, Error> {
     let restored = expect_restored(transaction)?;
     if !is_complete {
-        transaction.put(keys::restored(), &Restored { replayed: until, ..restored });
+        transaction.put(keys::restored(), &Restored { replayed: until, progress, ..restored });
         return Ok(Done { changed: 1, ..Done::default() });
     }
     transaction.delete(keys::restored());

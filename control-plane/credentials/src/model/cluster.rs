@@ -136,7 +136,7 @@ impl Cluster {
             self.trust_again(&lost, &entry);
             self.redo(entry);
         }
-        self.commit(Operation::NoteReplay { until, is_complete: true }).expect("it finishes");
+        self.commit(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("it finishes");
         self.events.clear();
     }
 

@@ -126,11 +126,15 @@ fn it_waits_until_somebody_says_that_the_log_is_complete() {
     assert_eq!(nodes.len(), 1, "the lost replica is gone");
     assert!(nodes[0].id.0 > 1_000, "its number may have been given to another one");
     let until = AuditHead { number: 99, hash: [7; 32] };
-    plane.run_unchecked(Operation::NoteReplay { until, is_complete: false }).expect("notes it");
+    plane
+        .run_unchecked(Operation::NoteReplay { until, is_complete: false, progress: None })
+        .expect("notes it");
     assert_eq!(query::restored(&plane.store).expect("reads").expect("waits").replayed, until);
-    plane.run(Operation::NoteReplay { until, is_complete: true }).expect("ends it");
+    plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("ends it");
     assert_eq!(query::restored(&plane.store).expect("reads"), None);
-    plane.run(Operation::NoteReplay { until, is_complete: true }).expect_err("it waits for nothing");
+    plane
+        .run(Operation::NoteReplay { until, is_complete: true, progress: None })
+        .expect_err("it waits for nothing");
 }
 
 #[test]

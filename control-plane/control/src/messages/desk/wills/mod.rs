@@ -57,6 +57,10 @@ pub(super) async fn authorize(
 
 async fn decide(backing: &Backing, wills: Vec<PendingWill>) -> Result<Vec<WillDecision>, Error> {
     let (state, now) = (backing.plane.read().await?, backing.plane.clock.now());
+    if revoq_credentials::query::restored(&state)?.is_some() {
+        // The author of a will may have been revoked after the backup.
+        return Err(Error::Unavailable(crate::backup::AWAITS_REPLAY.to_owned()));
+    }
     let figures = backing.plane.counts().messages.clone();
     off_the_workers(move || {
         let mut authorizer = Authorizer::new(&state, now)?;

@@ -1,0 +1,63 @@
+//! `audit replay` opens a restored cluster only when that is safe, or when told to explicitly.
+
+use super::*;
+
+async fn export(fleet: &Fleet, name: &str) -> Result<serde_json::Value> {
+    let text = succeed(fleet, "audit list --all --output json").await?.out;
+    std::fs::write(fleet.folder().join(name), &text)?;
+    Ok(serde_json::from_str(&text)?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finish_fails_while_the_cluster_stays_closed() -> Result<()> {
+    let fleet = Fleet::start(Plan { brokers: 0, ..single() }).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    // The audit log does not hold an authority's key.
+    fleet.create_authority("later").await?;
+    export(&fleet, "audit.json").await?;
+    lose_everything(&fleet).await?;
+    let context = restore(&fleet, &fleet.folder().join("state.backup")).await?;
+
+    let first = run(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
+    ensure!(
+        first.code == 4 && first.out.contains("later") && first.err.contains("stays closed"),
+        "{first:?}"
+    );
+    let retry = run(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
+    ensure!(retry.code == 4 && retry.err.contains("an earlier run"), "{retry:?}");
+    ensure!(!fleet.replica_ready(0).await, "a retry must not open the cluster");
+    succeed(&fleet, &format!("{context} audit replay audit.json")).await?;
+
+    let opened = succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    ensure!(!opened.err.contains("failed"), "{opened:?}");
+    fleet.wait_ready().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finish_without_files_warns_of_a_failed_replay() -> Result<()> {
+    let fleet = Fleet::start(Plan { brokers: 0, ..single() }).await?;
+    succeed(&fleet, "cluster backup state.backup").await?;
+    export(&fleet, "early.json").await?;
+    fleet.issue("stolen").await?;
+    succeed(&fleet, "device revoke stolen --yes").await?;
+    let mut log = export(&fleet, "audit.json").await?;
+    let entries = log["items"].as_array_mut().context("a list")?;
+    let last = entries.last().context("entries")?["number"].clone();
+    entries.remove(entries.len() - 2);
+    std::fs::write(fleet.folder().join("gap.json"), log.to_string())?;
+    lose_everything(&fleet).await?;
+    let context = restore(&fleet, &fleet.folder().join("state.backup")).await?;
+
+    let failed = run(&fleet, &format!("{context} audit replay gap.json --finish")).await?;
+    ensure!(failed.code == 4 && failed.err.contains("--skip-missing"), "{failed:?}");
+    let partial = run(&fleet, &format!("{context} audit replay early.json --finish")).await?;
+    ensure!(partial.code == 4 && partial.err.contains("an earlier replay failed"), "{partial:?}");
+
+    let opened = succeed(&fleet, &format!("{context} audit replay --finish")).await?;
+    ensure!(opened.err.contains("Warning: an earlier replay failed"), "{opened:?}");
+    ensure!(
+        opened.err.contains(&format!(" to {last}\n")) && opened.err.contains("valid again"),
+        "{opened:?}"
+    );
+    fleet.wait_ready().await
+}
