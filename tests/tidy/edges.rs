@@ -15,6 +15,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("revoq-credentials", &["revoq-mqtt", "revoq-rows"]),
     ("revoq-shard", &["revoq-credentials", "revoq-lease", "revoq-message", "revoq-mqtt", "revoq-rows"]),
     ("revoq-lease", &["revoq-credentials"]),
+    ("revoq-process", &[]),
     ("revoq-proto", &["revoq-credentials"]),
     ("revoq-consensus", &["revoq-proto", "revoq-rows"]),
     (
@@ -24,6 +25,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-credentials",
             "revoq-lease",
             "revoq-mqtt",
+            "revoq-process",
             "revoq-proto",
             "revoq-rows",
             "revoq-shard",
@@ -31,7 +33,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("revoq-view", &["revoq-credentials", "revoq-proto"]),
-    ("revoq-admin", &["revoq-credentials", "revoq-proto", "revoq-view"]),
+    ("revoq-admin", &["revoq-credentials", "revoq-process", "revoq-proto", "revoq-view"]),
     (
         "revoq-broker",
         &[
@@ -39,13 +41,14 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-lease",
             "revoq-message",
             "revoq-mqtt",
+            "revoq-process",
             "revoq-proto",
             "revoq-routing",
             "revoq-session",
             "revoq-shard",
         ],
     ),
-    ("revoq-local", &["revoq-broker", "revoq-control"]),
+    ("revoq-local", &["revoq-broker", "revoq-control", "revoq-process", "revoq-proto"]),
 ];
 
 /// The outermost crates: they may use everything, and nothing uses them.

@@ -56,7 +56,7 @@ impl<M: Machine> Group<M> {
         }
         let group = self.config().group;
         if matches!(reason, Error::Stopped(_)) {
-            tracing::info!(group, %reason, "the replica has stopped");
+            tracing::debug!(group, %reason, "the replica has stopped");
         } else {
             tracing::error!(group, "this replica stops: {reason}");
         }

@@ -1,6 +1,5 @@
 //! `revoq-control`: one replica of the control plane.
 
-use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -9,10 +8,13 @@ use clap::Parser;
 use revoq_control::{Args, Config, Replica};
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
-/// What still runs when the replica has ended has no part in its data.
+/// How long to wait for tasks that outlive the replica. They do not touch its data.
 const UNFINISHED: Duration = Duration::from_secs(1);
+
+/// Returns freed memory to the system. With glibc's allocator, large messages fragment the heap.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let args = Args::parse();
@@ -29,15 +31,13 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<()> {
     let runtime = Runtime::new()?;
     let ended = runtime.block_on(serve(args));
-    // A name may still be looked up, which cannot be stopped and takes as long as DNS takes.
+    // A pending DNS lookup cannot be cancelled.
     runtime.shutdown_timeout(UNFINISHED);
     ended
 }
 
 async fn serve(args: &Args) -> Result<()> {
-    let filter = EnvFilter::try_new(args.log_filter()).context("--log")?;
-    let terminal = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(terminal).init();
+    revoq_process::logging::init(&args.log_filter()).context("--log")?;
     let config = Config::load(args)?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use revoq_broker::{Broker, Listener};
 use revoq_control::{NodeKind, Replica};
+use revoq_proto::secret::Secret;
 
 use crate::config::ConfigFiles;
 use crate::layout::{Layout, Ports};
+use crate::secret;
 
 /// A broker is ready well within this on a busy machine: join, server certificate, snapshot, first grant.
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -45,6 +47,9 @@ pub struct Options {
 pub struct Cluster {
     options: Options,
     layout: Layout,
+    secret: Secret,
+    /// The backup from which the first replica bootstraps the cluster.
+    backup: Option<PathBuf>,
     replicas: Vec<Option<Replica>>,
     brokers: Vec<Option<Broker>>,
 }
@@ -52,6 +57,14 @@ pub struct Cluster {
 impl Cluster {
     /// Starts all replicas and brokers; returns when each broker is ready.
     pub async fn start(options: Options) -> Result<Cluster> {
+        let mut cluster = Box::pin(Cluster::start_control_plane(options, None)).await?;
+        Box::pin(cluster.start_brokers()).await?;
+        Ok(cluster)
+    }
+
+    /// Starts only the replicas; call [`Cluster::start_brokers`] next. With `backup`, restores the cluster from
+    /// that file. The data directory must then hold the old secret, but no cluster.
+    pub async fn start_control_plane(options: Options, backup: Option<PathBuf>) -> Result<Cluster> {
         ensure!([1, 3, 5].contains(&options.replicas), "replicas: {} is not 1, 3 or 5", options.replicas);
         let layout = Layout::load_or_draw(
             &options.data,
@@ -61,32 +74,56 @@ impl Cluster {
             options.tcp,
         )?;
         options.config_files.check(&layout)?;
+        let configured = options.config_files.replica(layout.replicas[0])?;
+        let secret = match configured.secret {
+            Some(secret) => secret,
+            None => secret::load(&options.data, backup.is_some() || configured.restore.is_some())?,
+        };
         let mut cluster = Cluster {
             replicas: (0..options.replicas).map(|_| None).collect(),
             brokers: (0..options.brokers).map(|_| None).collect(),
             options,
             layout,
+            secret,
+            backup,
         };
+        ensure!(
+            cluster.backup.is_none() || !cluster.replica_folder(0).join("node.toml").exists(),
+            "{} already holds a cluster: start without --restore, or restore into another --data",
+            cluster.options.data.display()
+        );
         cluster.start_replicas().await?;
-        for n in 0..cluster.options.brokers {
-            cluster.start_broker(n).await?;
-        }
         cluster.write_bundle()?;
-        cluster.wait_ready().await?;
         Ok(cluster)
     }
 
-    /// The first replica's bundle for the first administrator, with all replicas as endpoints.
+    /// Starts all brokers, and waits until they are ready. They cannot be while [`Cluster::awaits_replay`].
+    pub async fn start_brokers(&mut self) -> Result<()> {
+        for n in 0..self.options.brokers {
+            self.start_broker(n).await?;
+        }
+        self.wait_ready().await
+    }
+
+    /// Whether the cluster was restored, and `revoqctl audit replay` has yet to open it.
+    #[must_use]
+    pub fn awaits_replay(&self) -> bool {
+        self.replicas.iter().flatten().any(Replica::awaits_replay)
+    }
+
+    /// Writes the first administrator's bundle, with all replicas as endpoints.
     fn write_bundle(&self) -> Result<()> {
-        let first = self.replica_folder(0).join(BUNDLE);
-        let text = std::fs::read_to_string(&first).with_context(|| format!("reading {}", first.display()))?;
+        let path = self.options.data.join(BUNDLE);
+        // A backup has no administrator's key, so a restored cluster has only a bundle that the operator kept.
+        let sources = [self.replica_folder(0).join(BUNDLE), path.clone()];
+        let Some(first) = sources.iter().find(|source| source.exists()) else { return Ok(()) };
+        let text = std::fs::read_to_string(first).with_context(|| format!("reading {}", first.display()))?;
         let mut bundle: toml::Table = text.parse().with_context(|| format!("reading {}", first.display()))?;
         let endpoints = (0..self.options.replicas).map(|n| {
             let advertised = self.replica_config(n)?.advertise;
             Ok(advertised.unwrap_or_else(|| self.layout.replicas[n].grpc.to_string()).into())
         });
         bundle.insert("endpoints".to_owned(), toml::Value::Array(endpoints.collect::<Result<_>>()?));
-        let path = self.options.data.join(BUNDLE);
         let mut options = std::fs::OpenOptions::new();
         // It holds a private key.
         let mut file = options
@@ -148,6 +185,7 @@ impl Cluster {
         config.name = format!("broker-{}", n + 1);
         config.control_plane = self.layout.replicas.iter().map(|replica| replica.grpc.to_string()).collect();
         config.join_token = Some(self.token(NodeKind::Broker).await?);
+        config.runtime_directory.get_or_insert_with(|| self.options.data.join("runtime"));
         config.listeners.extend(self.options.listeners.iter().cloned());
         let broker =
             Box::pin(Broker::start(config)).await.with_context(|| format!("starting broker {}", n + 1))?;
@@ -258,7 +296,9 @@ impl Cluster {
         }
     }
 
-    fn replica_folder(&self, n: usize) -> PathBuf {
+    /// The data directory of replica `n`, from 0. `revoqctl` accepts it as a context.
+    #[must_use]
+    pub fn replica_folder(&self, n: usize) -> PathBuf {
         self.options.data.join(format!("replica-{}", n + 1))
     }
 
@@ -266,6 +306,8 @@ impl Cluster {
         let mut config = self.options.config_files.replica(self.layout.replicas[n])?;
         config.name = format!("replica-{}", n + 1);
         config.data = self.replica_folder(n);
+        config.secret = Some(self.secret.clone());
+        config.restore = self.backup.clone().or(config.restore).filter(|_| n == 0);
         Ok(config)
     }
 }

@@ -1,20 +1,23 @@
 //! `revoq-local`: a whole cluster in one process, until Ctrl-C or SIGTERM.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
 use revoq_broker::{Broker, ListenerKind};
 use revoq_local::{Cluster, ConfigFiles, Options, Ports};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
+
+/// How often a restored cluster is checked for the end of the replay.
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Replicas and brokers of Revoq in one process on loopback.
 #[derive(Parser)]
 #[command(name = "revoq-local", version)]
 struct Arguments {
-    /// Where everything is kept.
+    /// The data directory.
     #[arg(long, env = "REVOQ_LOCAL_DATA", default_value = "revoq-data")]
     data: PathBuf,
     /// Replicas of the control plane: 1, 3 or 5.
@@ -23,10 +26,10 @@ struct Arguments {
     /// Broker nodes.
     #[arg(long, default_value_t = 1)]
     brokers: usize,
-    /// Draw free ports instead of 8883 and following.
+    /// Pick free ports instead of 8883 and the other defaults.
     #[arg(long)]
     free_ports: bool,
-    /// Listen for MQTT over plain TCP too. Its clients show no certificate, and are refused until you let such clients in:
+    /// Listen for MQTT over plain TCP too. These clients have no certificate, and are rejected until you run
     /// `revoqctl setting set client_certificate optional`.
     #[arg(long)]
     tcp: bool,
@@ -37,21 +40,27 @@ struct Arguments {
     /// Configuration file of `revoq-control` (TOML), read by every replica.
     #[arg(long, value_name = "FILE")]
     control_config: Option<PathBuf>,
-    /// Written once clients are let in: a line for each listener.
+    /// Restore the cluster from this backup. The data directory must hold the old `secret`, but no cluster.
+    #[arg(long, value_name = "FILE")]
+    restore: Option<PathBuf>,
+    /// Write the addresses to this file when the cluster is ready.
     #[arg(long)]
     ready_file: Option<PathBuf>,
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info")))
-        .with_writer(std::io::stderr)
-        .init();
     let arguments = Arguments::parse();
+    revoq_process::logging::init(&std::env::var("RUST_LOG").unwrap_or_default()).context("RUST_LOG")?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut cluster = Box::pin(Cluster::start(Options {
+    let signalled = async {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    let options = Options {
         data: arguments.data,
         replicas: arguments.replicas,
         brokers: arguments.brokers,
@@ -59,38 +68,64 @@ async fn main() -> Result<()> {
         tcp: arguments.tcp,
         listeners: Vec::new(),
         config_files: ConfigFiles { broker: arguments.broker_config, control: arguments.control_config },
-    }))
-    .await?;
-    let summary = summary(&cluster)?;
-    print!("{summary}");
-    if serves_without_tls(&cluster) {
-        eprintln!("{WITHOUT_TLS}");
-    }
-    if let Some(file) = &arguments.ready_file {
-        std::fs::write(file, &summary).with_context(|| format!("writing {}", file.display()))?;
-    }
-    let fault = loop {
-        tokio::select! {
-            _ = interrupt.recv() => break None,
-            _ = terminate.recv() => break None,
-            (n, fault) = cluster.failed() => {
-                // It has said why. The others go on without it.
-                tracing::error!("replica {} has stopped", n + 1);
-                cluster.stop_replica(n).await;
-                if !cluster.has_replicas() {
-                    break Some(fault);
-                }
-            }
-        }
     };
+    let mut cluster = Box::pin(Cluster::start_control_plane(options, arguments.restore)).await?;
+    let served = Box::pin(serve(&mut cluster, arguments.ready_file.as_deref(), signalled)).await;
     Box::pin(cluster.shutdown()).await;
-    fault.map_or(Ok(()), |fault| Err(fault).context("no replica is left"))
+    served
 }
 
-/// Printed where it would otherwise be a riddle why nobody gets in.
+/// Starts the brokers, and serves until `stop` completes or the last replica fails.
+async fn serve(
+    cluster: &mut Cluster,
+    ready_file: Option<&Path>,
+    stop: impl Future<Output = ()>,
+) -> Result<()> {
+    let mut stop = std::pin::pin!(stop);
+    tokio::select! {
+        () = &mut stop => return Ok(()),
+        () = wait_for_replay(cluster) => {}
+    }
+    cluster.start_brokers().await?;
+    let summary = summary(cluster)?;
+    print!("{summary}");
+    if serves_without_tls(cluster) {
+        eprintln!("{WITHOUT_TLS}");
+    }
+    if let Some(file) = ready_file {
+        std::fs::write(file, &summary).with_context(|| format!("writing {}", file.display()))?;
+    }
+    loop {
+        let (n, fault) = tokio::select! {
+            () = &mut stop => return Ok(()),
+            failed = cluster.failed() => failed,
+        };
+        // The replica has logged the reason. The others continue without it.
+        tracing::error!("replica {} has stopped", n + 1);
+        cluster.stop_replica(n).await;
+        if !cluster.has_replicas() {
+            return Err(fault).context("no replica is left");
+        }
+    }
+}
+
+async fn wait_for_replay(cluster: &Cluster) {
+    if cluster.awaits_replay() {
+        eprintln!(
+            "The cluster is restored. To open it, replay the changes made after the backup, in another terminal:\n  \
+             revoqctl --context {} audit replay BACKUP_DIRECTORY --finish",
+            cluster.replica_folder(0).display()
+        );
+    }
+    while cluster.awaits_replay() {
+        tokio::time::sleep(REPLAY_POLL_INTERVAL).await;
+    }
+}
+
+/// Explains why a listener without TLS rejects every client by default.
 const WITHOUT_TLS: &str = "\
-Clients without TLS show no certificate. They are refused while the setting client_certificate is `required`, as it is at first.
-To let in clients without a certificate, on every listener: revoqctl setting set client_certificate optional --wait";
+Clients without TLS have no certificate, and are rejected while the setting client_certificate is `required`, the default.
+To accept clients without a certificate on every listener: revoqctl setting set client_certificate optional --wait";
 
 fn serves_without_tls(cluster: &Cluster) -> bool {
     let mut kinds = cluster.brokers().flat_map(Broker::addresses).map(|(kind, _)| *kind);
@@ -114,6 +149,8 @@ fn summary(cluster: &Cluster) -> Result<String> {
             writeln!(text, "http {http}")?;
         }
     }
-    writeln!(text, "context {}", cluster.bundle_path()?.display())?;
+    // A restored cluster may have no bundle.
+    let context = cluster.bundle_path().unwrap_or_else(|_| cluster.replica_folder(0));
+    writeln!(text, "context {}", context.display())?;
     Ok(text)
 }

@@ -10,11 +10,8 @@ use crate::error::{Error, shortened};
 /// `listen` is read from `REVOQ_CONTROL_LISTEN`, `join.token` from `REVOQ_CONTROL_JOIN_TOKEN`.
 pub const ENVIRONMENT_PREFIX: &str = "REVOQ_CONTROL_";
 
-/// openraft warns of what it puts right by itself.
-const LOG: &str = "info,openraft=error";
-
 /// Every key.
-pub(super) const KEYS: [&str; 27] = [
+pub(super) const KEYS: [&str; 29] = [
     "name",
     "data",
     "listen",
@@ -39,6 +36,8 @@ pub(super) const KEYS: [&str; 27] = [
     "timings.drain",
     "limits.connections",
     "limits.handshakes",
+    "limits.memory",
+    "limits.log_bytes",
     "limits.snapshot_logs",
     "limits.changes_kept",
     "limits.changes_in_memory",
@@ -107,7 +106,10 @@ impl Args {
     /// What to log: the flag, the environment variable, or what an operator needs.
     pub fn log_filter(&self) -> String {
         let variable = || std::env::var(format!("{ENVIRONMENT_PREFIX}LOG")).ok();
-        self.log.clone().or_else(variable).unwrap_or_else(|| LOG.to_owned())
+        self.log
+            .clone()
+            .or_else(variable)
+            .unwrap_or_else(|| revoq_process::logging::DEFAULT_FILTER.to_owned())
     }
 
     fn flags(&self) -> [(&'static str, Option<&String>); 14] {

@@ -1,0 +1,37 @@
+//! The replicas' secret, which encrypts backups.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use revoq_proto::secret::Secret;
+
+const FILE: &str = "secret";
+
+/// Reads the secret in the directory `data`. If there is none, generates one, unless it is needed to open a
+/// backup.
+pub(crate) fn load(data: &Path, is_restoring: bool) -> Result<Secret> {
+    let path = data.join(FILE);
+    if !path.exists() {
+        ensure!(
+            !is_restoring,
+            "{} does not exist: copy the file `{FILE}` of the cluster that was backed up to this path",
+            path.display()
+        );
+        generate(&path).with_context(|| format!("writing {}", path.display()))?;
+    }
+    let text = fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
+    Secret::parse(&text).map_err(|expected| anyhow!("{}: {expected}", path.display()))
+}
+
+fn generate(path: &Path) -> io::Result<()> {
+    let mut random = [0; 32];
+    aws_lc_rs::rand::fill(&mut random).map_err(|_| io::Error::other("the random number generator failed"))?;
+    let temporary = path.with_extension("new");
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    writeln!(file, "{}", random.map(|byte| format!("{byte:02x}")).concat())?;
+    file.sync_all()?;
+    fs::rename(temporary, path)
+}

@@ -1,0 +1,4 @@
+//! Logging and version output, shared by the binaries.
+
+pub mod logging;
+pub mod version;

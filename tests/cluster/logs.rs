@@ -1,0 +1,82 @@
+//! The default logs of real processes, from the first start to a clean stop with connected clients.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use futures_util::future::try_join_all;
+use revoq_tests::access::AUTHORITY;
+use revoq_tests::{Access, Daemon, Fleet, Plan};
+use tempfile::TempDir;
+use tokio::task::JoinSet;
+
+use crate::backup::resume;
+use crate::local::Local;
+
+const STOPS_WITHIN: Duration = Duration::from_secs(120);
+
+fn check(log: &str) -> Result<()> {
+    ensure!(log.contains(" INFO "), "the log is empty: {log}");
+    for unwanted in ["\x1b", " ERROR ", "openraft", "panicked"] {
+        ensure!(!log.contains(unwanted), "{unwanted:?} in the log:\n{log}");
+    }
+    Ok(())
+}
+
+/// Connects a persistent subscriber, and a publisher that keeps publishing until it is disconnected.
+async fn start_traffic(cluster: &Access) -> Result<JoinSet<()>> {
+    let mut subscriber = resume(cluster, &cluster.issue("subscriber").await?).await?;
+    subscriber.subscribe("news").await?;
+    let mut publisher = resume(cluster, &cluster.issue("publisher").await?).await?;
+    publisher.publish_acknowledged("news", "first").await?;
+    let mut clients = JoinSet::new();
+    clients.spawn(async move { while subscriber.next_message().await.is_ok() {} });
+    clients.spawn(async move { while publisher.publish_acknowledged("news", "more").await.is_ok() {} });
+    Ok(clients)
+}
+
+async fn stop(process: &Daemon) -> Result<()> {
+    let status = process.terminate(STOPS_WITHIN).await?;
+    ensure!(status.success(), "{status}");
+    check(&process.log())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_replica_and_one_broker_node_stop_cleanly() -> Result<()> {
+    let fleet =
+        Fleet::start(Plan { replicas: 1, brokers: 1, settings: Vec::new(), ..Plan::default() }).await?;
+    let _clients = start_traffic(&fleet).await?;
+    stop(fleet.replica_process(0)).await?;
+    stop(fleet.broker_process(0)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_replicas_stop_cleanly() -> Result<()> {
+    let fleet = Fleet::start(Plan { brokers: 1, settings: Vec::new(), ..Plan::default() }).await?;
+    let _clients = start_traffic(&fleet).await?;
+    stop(fleet.replica_process(fleet.leader().await?)).await?;
+    stop(fleet.broker_process(0)).await?;
+    let others = fleet.running_replicas().await?;
+    try_join_all(others.into_iter().map(|n| stop(fleet.replica_process(n)))).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoq_local_stops_cleanly() -> Result<()> {
+    for replicas in ["1", "3"] {
+        let directory = TempDir::new()?;
+        let local = Local::start(directory.path(), &["--replicas", replicas, "--brokers", "2"])?;
+        let cluster = local.ready().await?;
+        cluster.create_authority(AUTHORITY).await?;
+        let _clients = start_traffic(&cluster).await?;
+        check(&local.stop().await?)?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_filter_that_names_openraft_enables_it() -> Result<()> {
+    let replica_environment = vec![("REVOQ_CONTROL_LOG", "info,openraft=info")];
+    let fleet =
+        Fleet::start(Plan { replicas: 1, brokers: 0, replica_environment, ..Plan::default() }).await?;
+    ensure!(fleet.replica_process(0).log().contains("openraft"));
+    Ok(())
+}
