@@ -39,6 +39,8 @@ x-broker: &broker
     REVOQ_BROKER_TLS_LISTEN: 0.0.0.0:8883
     REVOQ_BROKER_HTTP_LISTEN: 0.0.0.0:7480
     REVOQ_BROKER_LIMITS_BY_MEMORY: "true"
+    # After a crash, the next process proves there that its predecessor has exited. A tmpfs would not survive the restart.
+    REVOQ_BROKER_RUNTIME_DIRECTORY: /var/lib/revoq
 
 services:
   control-1:
@@ -57,10 +59,12 @@ services:
   broker-1:
     <<: *broker
     hostname: broker-1
+    volumes: ["broker-1:/var/lib/revoq"]
     ports: ["${REVOQ_ADDRESS:-127.0.0.1}:8883:8883"]
   broker-2:
     <<: *broker
     hostname: broker-2
+    volumes: ["broker-2:/var/lib/revoq"]
     ports: ["${REVOQ_ADDRESS:-127.0.0.1}:8884:8883"]
 
   # With `--profile monitoring`.
@@ -92,4 +96,6 @@ volumes:
   control-1:
   control-2:
   control-3:
+  broker-1:
+  broker-2:
   prometheus:

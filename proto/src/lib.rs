@@ -8,6 +8,7 @@
 //! - [`context`] and [`token`]: what an administrator or a new node is handed to find and trust a cluster.
 //! - [`input`]: files that people bring, whatever saved them.
 //! - [`listen`]: where a program listens that was not told.
+//! - [`memory`]: the memory limit of the process.
 //! - [`open_files`]: how many of them a process may have, and what its peers leave.
 //! - [`pem`]: the text form of certificates and keys.
 //! - [`repeat`]: what the refusal of a repeated state change carries.
@@ -19,8 +20,10 @@ pub mod codec;
 pub mod context;
 pub mod convert;
 mod error;
+mod exit;
 pub mod input;
 pub mod listen;
+pub mod memory;
 pub mod open_files;
 pub mod pem;
 pub mod repeat;
@@ -49,6 +52,10 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// The largest gRPC message that either side sends or accepts, in bytes. It is also tonic's default for
 /// decoding, so that a client which sets nothing agrees.
 pub const GRPC_MESSAGE_MAX: usize = 4 * 1024 * 1024;
+
+/// Replaces [`GRPC_MESSAGE_MAX`] in the services `Messages` and `Retained`, where a page may end with the
+/// largest MQTT message that the message log stores.
+pub const GRPC_PAGE_MAX: usize = 24 * 1024 * 1024;
 
 /// Broker nodes that one names at most as those to which it has no link. The rest is left out: so many show that it is cut
 /// off.

@@ -5,6 +5,7 @@
 //! | what fails | what happens | test |
 //! |---|---|---|
 //! | a broker node is killed | its sessions end, other nodes are not disturbed, the fence counts it out in time | `quorum::a_broker_that_is_killed_…` |
+//! | … and restarts | no fence waits for it, unless the evidence is only a name or a copy | `successor::…` |
 //! | a broker node is stopped and runs on | nothing passes for whoever was denied meanwhile | `stopped::…` |
 //! | the leader is killed | no acknowledged change is lost, a call that was cut off is unknown, watches resume, elections end in time | `crash::what_is_acknowledged_…` |
 //! | a broker is cut off, both ways or one way | it stops by itself, the fence completes without it, it resumes by revision | `cut_off::a_broker_that_…` |
@@ -22,6 +23,7 @@
 //! | write-ahead log torn on a replica | it loses nothing acknowledged, or refuses and is replaced as it says | `disks::a_torn_…`, `disks::a_replica_with_a_torn_log_…` |
 //! | the data of a replica is gone | it joins anew by a snapshot while changes go on | `disks::a_wiped_replica_…` |
 //! | a program is older than what its cluster uses | it is kept out, and nothing else changes | `released::…` |
+//! | replicas are replaced and everything is restarted, under load and with a backlog | every acknowledged message is delivered, memory and disk stay bounded, revocations are confirmed | `soak::…` |
 //! | nothing at all | those that have nothing to do sleep | `quiet::…` |
 //! | a wall clock is wrong | nothing is pruned or expires early, and revocations go through; monotonic clocks decide leases | `clocks::…`, unit tests of `revoq_lease::Freshness` |
 
@@ -29,6 +31,7 @@ mod clocks;
 mod crash;
 mod cut_off;
 mod disks;
+mod footprint;
 mod mesh;
 mod messages;
 mod nemesis;
@@ -37,6 +40,9 @@ mod quiet;
 mod quorum;
 mod random;
 mod released;
+mod replacement;
+mod soak;
 mod stopped;
+mod successor;
 mod support;
 mod watchers;

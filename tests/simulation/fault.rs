@@ -45,11 +45,13 @@ pub(crate) enum Fault {
     AuditGap,
     /// A broker whose stream ended opens no other.
     StreamGivenUp,
+    /// A broker that joins reports every other node with its name as exited.
+    TrustsNames,
 }
 
 impl Fault {
     /// All of them.
-    pub(crate) const ALL: [Fault; 21] = [
+    pub(crate) const ALL: [Fault; 22] = [
         Fault::GrantOvertakesEvents,
         Fault::AckBeforeSweep,
         Fault::DecideBeforeRegister,
@@ -71,5 +73,6 @@ impl Fault {
         Fault::FenceSleeps,
         Fault::AuditGap,
         Fault::StreamGivenUp,
+        Fault::TrustsNames,
     ];
 }

@@ -20,6 +20,7 @@ fn breaks(fault: Fault) -> &'static [&'static str] {
         Fault::AckBeforeSweep | Fault::DecideBeforeRegister => &["fenced_out", "named"],
         Fault::FencedIsConfirmed => &["named", "none_behind"],
         Fault::AgeBeforeRegister | Fault::FreshnessByTimer => &["leased", "fenced_out"],
+        Fault::TrustsNames => &["fenced_out", "none_behind", "named"],
         Fault::SkippedWrite => &["same_state"],
         Fault::UnknownIsDone | Fault::CommitAlone => &["acknowledged", "same_state"],
         // Its leader may wait for ever for what it once confirmed.
@@ -90,4 +91,5 @@ faults! {
     a_fence_that_does_not_look_at_the_clock: FenceSleeps,
     an_audit_log_with_a_gap: AuditGap,
     a_broker_that_opens_no_other_stream: StreamGivenUp,
+    a_successor_that_trusts_names: TrustsNames,
 }

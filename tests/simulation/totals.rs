@@ -38,6 +38,7 @@ totals! {
     fences: "fences completed",
     confirmed: "nodes confirmed",
     fenced: "fenced",
+    exited: "exited",
     unconfirmed: "unconfirmed",
     admitted: "sessions",
     cut: "cut",

@@ -51,8 +51,8 @@ impl Door {
             kind: v1::NodeKind::Broker.into(),
             name,
             csr: csr.into(),
-            address: String::new(),
             features: revoq_credentials::features::known(),
+            ..Default::default()
         };
         let joined = self.channel.call(Persistence::CHANGE, |channel| {
             let request = request.clone();

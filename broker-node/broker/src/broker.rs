@@ -73,7 +73,7 @@ impl Broker {
         let mut sockets = Sockets::bind(&config)?;
         // Before the node joins: a token may be good for one time only, and must not be spent on files that cannot be used.
         let source = sockets.needs_certificate().then(|| Source::open(&config)).transpose()?;
-        let member = join(&config, sockets.http.as_ref()).await?;
+        let mut member = join(&config, sockets.http.as_ref()).await?;
         let tls = Tls::from(Identity::clone(&member.identity));
         let channel = ControlChannel::new(&config.control_plane, &tls, Options::default())?;
         let channel = channel.in_order_of(member.node.0);
@@ -97,6 +97,10 @@ impl Broker {
             watch: None,
             leaving: member.joined.then(|| channel.clone()),
         };
+        if let Some(directory) = member.runtime_directory.take() {
+            let reports = identity::report_exits(directory, channel.clone());
+            tokio::spawn(broker.stop.clone().run_until_cancelled_owned(reports));
+        }
         let secret = quic::Secret::new(&config.name, &lasting_secret(&config, &member));
         let gateway = sockets.mesh.take().map(|socket| broker.open_mesh(&config, socket, &member.identity));
         let gateway = gateway.transpose()?.map(Arc::new);
@@ -135,7 +139,8 @@ impl Broker {
         tokio::spawn(async move { stop.run_until_cancelled(shard.run()).await });
         if let Some(interval) = config.sys_interval {
             let (router, stop) = (self.node.router.clone(), self.stop.clone());
-            tokio::spawn(async move { stop.run_until_cancelled(figures::run(router, interval)).await });
+            let figures = figures::run(router, self.node.shard.clone(), interval);
+            tokio::spawn(async move { stop.run_until_cancelled(figures).await });
         }
         if let Some(socket) = sockets.http {
             let (node, stop) = (self.node.clone(), self.stop.clone());

@@ -1,4 +1,4 @@
-//! The broker node: what faces devices. It signs nothing, writes no disk, and holds nothing that may not be lost.
+//! The broker node: what faces devices. It issues no certificates, needs no disk, and holds nothing that may not be lost.
 //!
 //! ```text
 //!             control plane ── events, grants ──▶ watch driver (thread of its own)

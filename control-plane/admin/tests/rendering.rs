@@ -125,6 +125,7 @@ fn transitions(album: &mut Album) {
         gate_micros: 140,
         confirmed_micros: 1_900,
         until_ms,
+        exited: false,
     };
     let fence = Fence::from(v1::FenceUpdate {
         revision: 18,
@@ -173,6 +174,20 @@ fn cluster(album: &mut Album) {
         digest: vec![0xcd; 4].into(),
         warnings: vec!["a door is open: close it".to_owned()],
         features: vec!["another-feature".to_owned()],
+        groups: vec![v1::GroupStatus {
+            name: "messages".to_owned(),
+            outage: "the message log has no quorum".to_owned(),
+            replicas: vec![v1::group_status::Member {
+                node: 1,
+                name: "node-1".to_owned(),
+                role: "follower".to_owned(),
+                applied: Some(0),
+                lag: Some(4),
+            }],
+            ..Default::default()
+        }],
+        safe_to_stop: false,
+        unsafe_to_stop_because: vec!["the message log has no leader".to_owned()],
     });
     album.one("cluster status", &status);
     album.list::<Node>("nodes", status.nodes);

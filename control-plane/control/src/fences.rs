@@ -54,6 +54,8 @@ pub(crate) struct FenceNode {
     pub(crate) confirmed: Duration,
     /// When lease and grace end, for a node that is waiting or fenced.
     pub(crate) until: Option<Millis>,
+    /// The node is fenced because a successor proved that its process has exited.
+    pub(crate) exited: bool,
 }
 
 pub(crate) enum FenceState {
@@ -61,7 +63,7 @@ pub(crate) enum FenceState {
     Waiting,
     /// Its gates for the revision are shut.
     Confirmed,
-    /// Its lease and grace are over: it serves nobody.
+    /// It serves no clients: its lease and grace period have expired, or its process has exited.
     Fenced,
     /// Its grace has no end, so that it may serve for ever.
     Unconfirmed,
@@ -177,6 +179,7 @@ impl From<v1::FenceNode> for FenceNode {
             gate: Duration::from_micros(wire.gate_micros),
             confirmed: Duration::from_micros(wire.confirmed_micros),
             until: optional_time(wire.until_ms),
+            exited: wire.exited,
         }
     }
 }

@@ -9,7 +9,8 @@ use revoq_proto::pem;
 use revoq_proto::token::JoinToken;
 use revoq_proto::v1;
 use revoq_proto::v1::node_client::NodeClient;
-use tonic::Request;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
 
 use crate::config::Join;
 use crate::data::{DataFolder, Member};
@@ -21,6 +22,8 @@ use crate::signer::{GeneratedKey, signing};
 const PATIENCE: Duration = Duration::from_secs(30);
 /// One call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The pause after a call whose outcome is unknown.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A replica that asks to be let in.
 pub(crate) struct Applicant {
@@ -39,6 +42,7 @@ impl Applicant {
             csr: csr(&key, name)?.into(),
             address: address.to_owned(),
             features: features::known(),
+            ..Default::default()
         };
         Ok(Applicant { key, request })
     }
@@ -97,18 +101,34 @@ async fn call(join: &Join, token: &JoinToken, request: v1::JoinRequest) -> Resul
     let tls = Tls::anonymous(&token.authority_der);
     let channel = ControlChannel::new(&join.endpoints, &tls, Options::default())
         .map_err(|error| Error::Join(error.to_string()))?;
-    let response = channel
-        .call(Persistence::CHANGE.with_patience(PATIENCE), |channel| {
-            let mut request = Request::new(request.clone());
-            request.set_timeout(CALL_TIMEOUT);
-            async move { NodeClient::new(channel).join(request).await }
-        })
-        .await;
-    let response = response.map_err(|status| Error::Join(status.message().to_owned()))?.into_inner();
+    // The first step changes nothing and the second is idempotent, so a lost response cannot waste the token.
+    let mut response = send(&channel, &v1::JoinRequest { prepare: true, ..request.clone() }).await?;
+    if !response.offer.is_empty() {
+        response = send(&channel, &v1::JoinRequest { offer: response.offer, ..request }).await?;
+    }
     if response.cluster_authority != token.authority_der {
         return Err(Error::Join("the cluster's authority is not the token's".to_owned()));
     }
     Ok(response)
+}
+
+/// Sends a request, and repeats it while its outcome is unknown.
+async fn send(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
+    let deadline = Instant::now() + PATIENCE;
+    let persistence = Persistence::READ.with_patience(PATIENCE).with_answer_timeout(CALL_TIMEOUT);
+    loop {
+        let response = channel.call(persistence, |channel| {
+            let request = request.clone();
+            async move { NodeClient::new(channel).join(request).await }
+        });
+        match response.await {
+            Ok(response) => return Ok(response.into_inner()),
+            Err(status) if status.code() == Code::Unknown && Instant::now() < deadline => {
+                sleep(RETRY_PAUSE).await
+            }
+            Err(status) => return Err(Error::Join(status.message().to_owned())),
+        }
+    }
 }
 
 /// A PKCS#10 request, DER.

@@ -129,7 +129,10 @@ async fn end(plane: &Plane, revision: Revision) -> Result<Option<KeptFence>, Err
     while let Some(update) = updates.next().await {
         let FenceUpdate { nodes, complete, .. } = update.map_err(unavailable)?;
         if complete {
-            let nodes: Option<_> = nodes.into_iter().map(kept_node).collect();
+            // Replicas of earlier releases cannot decode `FenceEnd::Exited`.
+            let is_format_3 = plane.is_in_use(Feature::DurableRevocation);
+            let storable = |node: FenceNode| FenceNode { exited: node.exited && is_format_3, ..node };
+            let nodes: Option<_> = nodes.into_iter().map(storable).map(kept_node).collect();
             return Ok(nodes.map(|nodes| KeptFence { revision, nodes }));
         }
     }
@@ -144,6 +147,7 @@ fn unavailable(status: tonic::Status) -> Error {
 fn kept_node(node: FenceNode) -> Option<KeptFenceNode> {
     let end = match node.state() {
         FenceState::Confirmed => FenceEnd::Confirmed,
+        FenceState::Fenced if node.exited => FenceEnd::Exited,
         FenceState::Fenced => FenceEnd::Fenced,
         FenceState::Unconfirmed | FenceState::Waiting | FenceState::Unspecified => return None,
     };
@@ -168,7 +172,7 @@ pub(crate) fn kept(plane: &Plane, revision: u64) -> Result<Option<FenceUpdate>, 
 fn told_node(node: KeptFenceNode) -> FenceNode {
     let state = match node.end {
         FenceEnd::Confirmed => FenceState::Confirmed,
-        FenceEnd::Fenced => FenceState::Fenced,
+        FenceEnd::Fenced | FenceEnd::Exited => FenceState::Fenced,
     };
     FenceNode {
         node: node.node.0,
@@ -178,6 +182,7 @@ fn told_node(node: KeptFenceNode) -> FenceNode {
         gate_micros: node.gate_micros,
         confirmed_micros: node.confirmed_micros,
         until_ms: node.until.unwrap_or(Millis(0)).0,
+        exited: node.end == FenceEnd::Exited,
     }
 }
 
@@ -195,10 +200,13 @@ mod tests {
             gate_micros: 5,
             confirmed_micros: 6,
             until_ms: 7,
+            exited: false,
         };
         for state in [FenceState::Confirmed, FenceState::Fenced] {
             assert_eq!(kept_node(node(state)).map(told_node), Some(node(state)));
         }
+        let exited = FenceNode { exited: true, ..node(FenceState::Fenced) };
+        assert_eq!(kept_node(exited.clone()).map(told_node), Some(exited));
         assert_eq!(kept_node(node(FenceState::Unconfirmed)), None, "it may confirm later");
     }
 }

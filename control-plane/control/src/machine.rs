@@ -22,6 +22,10 @@ use crate::seal::Seal;
 use crate::tickets::open_ticket_keys;
 use crate::watch::{EVENT_BYTES_MAX, Feed, FeedEvent};
 
+/// Ends the actor of a removal for which a broker node presented an exit proof. Node names contain no spaces. Replicas of
+/// release 0.2.0 treat such a removal as if the node had left by itself.
+pub(crate) const AS_SUCCESSOR: &str = " (successor)";
+
 /// What the proposer of a command is answered, in the log's encoding.
 pub(crate) type Response = Result<Outcome, Refusal>;
 
@@ -45,6 +49,8 @@ pub(crate) struct Marks {
     settings: Mutex<VecDeque<SettingChange>>,
     /// Broker nodes that have gone by themselves: each has shut every gate before.
     gone: Mutex<Vec<u64>>,
+    /// Broker nodes that were removed with an exit proof, each with the revision of its removal.
+    exited: Mutex<Vec<(u64, u64)>>,
 }
 
 impl Marks {
@@ -75,6 +81,11 @@ impl Marks {
         std::mem::take(&mut *self.gone.lock())
     }
 
+    /// Returns the broker nodes that were removed with an exit proof since the last call, and at which revisions.
+    pub(crate) fn take_exited(&self) -> Vec<(u64, u64)> {
+        std::mem::take(&mut *self.exited.lock())
+    }
+
     /// Notes what an event changed.
     pub(crate) fn note(&self, event: &Event) {
         for change in &event.changes {
@@ -85,6 +96,11 @@ impl Marks {
                     value: value.clone(),
                 }),
                 Change::TicketKeys(_) => self.ticket_keys.store(event.time.0, Ordering::SeqCst),
+                Change::NodeRemoved(node)
+                    if is_broker_node(&event.actor) && event.actor.ends_with(AS_SUCCESSOR) =>
+                {
+                    self.exited.lock().push((node.0, event.revision.0));
+                }
                 Change::NodeRemoved(node) if is_broker_node(&event.actor) => self.gone.lock().push(node.0),
                 _ => {}
             }

@@ -52,6 +52,8 @@ pub enum FenceEnd {
     Confirmed,
     /// Its lease and grace were over: it served nobody.
     Fenced,
+    /// A successor proved that its process had exited. Only in format 3.
+    Exited,
 }
 
 impl FenceEnd {
@@ -59,11 +61,12 @@ impl FenceEnd {
         match self {
             FenceEnd::Confirmed => 1,
             FenceEnd::Fenced => 2,
+            FenceEnd::Exited => 3,
         }
     }
 
     fn from_code(code: u8) -> Option<FenceEnd> {
-        [FenceEnd::Confirmed, FenceEnd::Fenced].into_iter().find(|end| end.code() == code)
+        [FenceEnd::Confirmed, FenceEnd::Fenced, FenceEnd::Exited].into_iter().find(|end| end.code() == code)
     }
 }
 

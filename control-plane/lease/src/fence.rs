@@ -19,6 +19,8 @@ pub enum Standing {
         /// When they expired, or `None` if the node had no lease.
         since: Option<Moment>,
     },
+    /// The node did not acknowledge the revision, but a successor proved that its process has exited.
+    Exited,
     /// The node's lease has expired, but its grace period is unbounded, so it may still be serving.
     Unconfirmed {
         /// When the lease expired.
@@ -56,14 +58,22 @@ impl Leases {
     /// `target` is the last revision up to `revision` that produced an event. An acknowledgement of `target`
     /// is sufficient.
     pub fn fence(&self, now: Moment, target: u64, revision: u64) -> Vec<NodeStanding> {
-        let entry = |(&node, known): (&u64, &TrackedNode)| NodeStanding {
+        let entry = |node: u64, known: &TrackedNode, standing: Standing| NodeStanding {
             node,
             name: known.name.clone(),
-            standing: self.standing(known, target, now),
+            standing,
             cut: known.incarnations.iter().find_map(|process| process.cut(revision)),
             received: known.incarnations.iter().filter_map(|process| process.received(target)).min(),
         };
-        self.nodes.iter().map(entry).collect()
+        let members = self.nodes.iter().map(|(&id, node)| entry(id, node, self.standing(node, target, now)));
+        let exited =
+            self.exited.iter().filter(|exited| (exited.node.joined..exited.revision).contains(&revision));
+        let exited = exited.map(|exited| {
+            let standing =
+                if exited.node.has_confirmed(target) { Standing::Confirmed } else { Standing::Exited };
+            entry(exited.id, &exited.node, standing)
+        });
+        members.chain(exited).collect()
     }
 
     /// Returns the nodes that the fence of `target` is waiting for. There are none once the fence is
@@ -101,7 +111,10 @@ impl Leases {
     fn wait_deadline(&self, node: &TrackedNode, now: Moment, target: u64) -> Option<Moment> {
         match self.standing(node, target, now) {
             Standing::Waiting { until } => Some(until),
-            Standing::Confirmed | Standing::Fenced { .. } | Standing::Unconfirmed { .. } => None,
+            Standing::Confirmed
+            | Standing::Fenced { .. }
+            | Standing::Exited
+            | Standing::Unconfirmed { .. } => None,
         }
     }
 
@@ -117,11 +130,10 @@ impl Leases {
             let state = if now < end { &mut waiting } else { state };
             *state = (*state).max(Some(end));
         }
-        let confirmed = node.incarnations.iter().any(|process| process.acknowledged >= target);
         match (waiting, unconfirmed) {
             (Some(until), _) => Standing::Waiting { until },
             (None, Some(since)) => Standing::Unconfirmed { since },
-            (None, None) if confirmed => Standing::Confirmed,
+            (None, None) if node.has_confirmed(target) => Standing::Confirmed,
             (None, None) => Standing::Fenced { since: fenced },
         }
     }
@@ -141,6 +153,12 @@ impl Leases {
             process.lease_ends(target).map(move |end| (end, grace))
         });
         presumed.into_iter().chain(processes)
+    }
+}
+
+impl TrackedNode {
+    fn has_confirmed(&self, target: u64) -> bool {
+        self.incarnations.iter().any(|process| process.acknowledged >= target)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Lease tracking on the leader.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use revoq_credentials::StaleGrace;
 
@@ -11,6 +11,9 @@ use crate::{IncarnationId, Moment, Standing, Terms, with_margin};
 /// Maximum number of processes tracked per node. A new process is rejected while this many may still be
 /// serving.
 const INCARNATIONS_MAX: usize = 8;
+
+/// Number of exited nodes that are remembered for fence reports. Forgetting one only omits its line.
+const EXITED_MAX: usize = 64;
 
 /// The renewals that one leadership proof covers.
 #[derive(Debug)]
@@ -48,6 +51,15 @@ pub(crate) struct TrackedNode {
     /// When this leader first learned of the node.
     pub(crate) since: Moment,
     pub(crate) incarnations: Vec<Incarnation>,
+}
+
+/// A node that was removed because its process provably exited.
+#[derive(Debug)]
+pub(crate) struct ExitedNode {
+    pub(crate) id: u64,
+    /// The revision of the removal.
+    pub(crate) revision: u64,
+    pub(crate) node: TrackedNode,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +112,8 @@ pub struct Leases {
     pub(crate) nodes: BTreeMap<u64, TrackedNode>,
     /// The ids of the removed nodes in `nodes`, so that an acknowledgement need not scan every node.
     removed: BTreeSet<u64>,
+    /// The most recently exited nodes. No fence waits for them.
+    pub(crate) exited: VecDeque<ExitedNode>,
     leading: Option<LeaderState>,
 }
 
@@ -107,7 +121,7 @@ impl Leases {
     /// Creates a tracker that has no nodes and is not the leader.
     pub fn new(terms: Terms) -> Leases {
         let (nodes, removed) = (BTreeMap::new(), BTreeSet::new());
-        Leases { terms: TermsHistory::new(terms), nodes, removed, leading: None }
+        Leases { terms: TermsHistory::new(terms), nodes, removed, exited: VecDeque::new(), leading: None }
     }
 
     /// Records that this replica has applied `revision`, from which `terms` are in effect.
@@ -185,6 +199,17 @@ impl Leases {
     pub fn end(&mut self, node: u64) {
         self.nodes.remove(&node);
         self.removed.remove(&node);
+    }
+
+    /// Like [`end`](Leases::end), for a node that was removed at `revision` because a successor proved that its
+    /// process has exited. The fences of earlier revisions still list it, to show why they stopped waiting.
+    pub fn exit(&mut self, id: u64, revision: u64) {
+        self.removed.remove(&id);
+        let Some(node) = self.nodes.remove(&id) else { return };
+        if self.exited.len() == EXITED_MAX {
+            self.exited.pop_front();
+        }
+        self.exited.push_back(ExitedNode { id, revision, node });
     }
 
     fn settle(&mut self, now: Moment, revision: u64) {

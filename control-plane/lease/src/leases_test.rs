@@ -393,3 +393,21 @@ fn the_status_follows_the_lease() {
     leases.set_terms(s(101), 30, Terms { grace: StaleGrace::Never, ..TERMS });
     assert!(leases.forgettable(s(1_000_000), s(60)).is_empty());
 }
+
+#[test]
+fn no_fence_waits_for_an_exited_node() {
+    let mut leases = leader();
+    granted(&mut leases, s(1), 1, 1, 10);
+    leases.acknowledge(s(1), ack(1, 11));
+    assert_eq!(leases.waiting(s(2), 12).nodes, 1);
+    leases.exit(NODE, 13);
+    let standings = |leases: &Leases, revision| -> Vec<Standing> {
+        leases.fence(s(2), revision, revision).iter().map(|line| line.standing).collect()
+    };
+    assert_eq!(standings(&leases, 11), [Standing::Confirmed]);
+    assert_eq!(standings(&leases, 12), [Standing::Exited]);
+    assert!(standings(&leases, 13).is_empty() && leases.status(s(2)).is_empty());
+    assert_eq!(leases.renew(s(2), renewal(1, 2)), Err(Refused::Unknown(NODE)), "a late renewal");
+    leases.elected(s(2), 2);
+    assert_eq!(leases.waiting(s(2), 12).nodes, 0, "a new leader presumes no lease");
+}

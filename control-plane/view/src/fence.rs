@@ -36,6 +36,9 @@ pub struct FenceNode {
     pub confirmed_micros: u64,
     /// Waiting and fenced: when its lease and grace end.
     pub until: Timestamp,
+    /// Present and `true` if the node is fenced because a successor proved that its process has exited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exited: Option<bool>,
 }
 
 impl From<v1::FenceUpdate> for Fence {
@@ -64,6 +67,7 @@ impl FenceNode {
             gate_micros: wire.gate_micros,
             confirmed_micros: wire.confirmed_micros,
             until: wire.until_ms.into(),
+            exited: wire.exited.then_some(true),
         }
     }
 
@@ -90,10 +94,11 @@ impl View for FenceNode {
         let confirmed = self.state == "confirmed";
         let figure = |number: u64| if confirmed { number.to_string() } else { "-".to_owned() };
         let until = if self.until.0.is_none() { "-".to_owned() } else { self.until.to_string() };
+        let reason = if self.exited == Some(true) { " (exited)" } else { "" };
         vec![
             ("node", self.node.to_string()),
             ("name", self.name.clone()),
-            ("state", self.state.clone()),
+            ("state", format!("{}{reason}", self.state)),
             ("revision", self.revision.to_string()),
             ("sessions_cut", figure(self.sessions_cut)),
             ("gate_micros", figure(self.gate_micros)),

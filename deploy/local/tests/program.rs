@@ -117,6 +117,36 @@ async fn idle_clients_leave_the_store_and_the_administrator_their_files() -> Res
     Ok(())
 }
 
+#[tokio::test]
+async fn no_fence_waits_for_the_broker_nodes_of_a_crashed_process() -> Result<()> {
+    use revoq_proto::v1::credentials_client::CredentialsClient;
+    use revoq_proto::v1::{FenceNode, FenceRequest, FenceState};
+
+    let mut crashed = Program::start(TempDir::new()?, "-n 1024", &["--brokers", "2"]).await?;
+    let folder = std::mem::replace(&mut crashed.folder, TempDir::new()?);
+    drop(crashed);
+    std::fs::remove_file(folder.path().join("ready"))?;
+    let program = Program::start(folder, "-n 1024", &[]).await?;
+
+    let bundle = Bundle::parse(&std::fs::read_to_string(program.at("context")?)?)?;
+    let tls = Tls::Mutual(bundle.identity());
+    let channel = endpoint(&bundle.endpoints[0], &tls, Options::default())?.connect_lazy();
+    let request = SetSettingRequest { key: "cut_deadline".to_owned(), value: "3s".to_owned(), before: None };
+    let revision = SettingsClient::new(channel.clone()).set(request).await?.into_inner().revision;
+    let mut updates = CredentialsClient::new(channel).fence(FenceRequest { revision }).await?.into_inner();
+    // The default grace period is five minutes.
+    let nodes = loop {
+        let update = timeout(PATIENCE, updates.message()).await.with_context(|| program.log())??;
+        let update = update.context("the fence ended early")?;
+        if update.complete {
+            break update.nodes;
+        }
+    };
+    let running: Vec<_> = nodes.iter().filter(|node| !node.exited).map(FenceNode::state).collect();
+    ensure!(running == [FenceState::Confirmed], "{nodes:#?}");
+    Ok(())
+}
+
 /// The return code of CONNACK for a client of MQTT 3.1.1 without any credentials, over TCP.
 async fn connect(address: &str) -> Result<u8> {
     let mut stream = TcpStream::connect(address).await?;

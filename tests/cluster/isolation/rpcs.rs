@@ -18,7 +18,7 @@ use super::{Case, Expect, check_coverage, check_isolation};
 type Rpc = Case<Vec<u8>>;
 
 /// For nodes and holders of a cluster secret, never for administrators.
-const INTERNAL: [&str; 30] = [
+const INTERNAL: [&str; 33] = [
     "Backups.AuditBySecret",
     "Backups.TakeBySecret",
     "Founding.Admit",
@@ -30,6 +30,7 @@ const INTERNAL: [&str; 30] = [
     "Messages.Resume",
     "Messages.Retained",
     "Messages.Serve",
+    "Messages.Statistics",
     "Node.FirstUse",
     "Node.IssueServerCertificate",
     "Node.Join",
@@ -38,13 +39,17 @@ const INTERNAL: [&str; 30] = [
     "Node.LookUpDetails",
     "Node.LookUpPassword",
     "Node.LookUpUser",
+    "Node.ReportExit",
     "Node.Watch",
     "Peer.Brokers",
     "Peer.Clock",
+    "Peer.Disk",
     "Peer.Features",
     "Peer.Fence",
     "Peer.Liaise",
+    "Peer.Progress",
     "Peer.Publish",
+    "Peer.RecoverMessages",
     "Peer.Sessions",
     "Peer.Tap",
     "Raft.Call",
@@ -75,6 +80,7 @@ fn cluster() -> Vec<Rpc> {
         rpc("Cluster.RemoveNode", Refused, message!(RemoveNodeRequest, node: 2_u64)),
         rpc("Cluster.Resize", Refused, message!(ResizeRequest, replicas: seats)),
         rpc("Cluster.Restore", Refused, ()),
+        rpc("Cluster.RecoverMessages", Refused, ()),
         rpc("Cluster.AcceptClock", Refused, ()),
         rpc("Nodes.Drain", Refused, message!(DrainNodeRequest, node: "2")),
         rpc("Nodes.Undrain", Refused, message!(UndrainNodeRequest, node: "2")),
@@ -83,6 +89,8 @@ fn cluster() -> Vec<Rpc> {
         rpc("Backups.Replay", Refused, ()),
         rpc("Credentials.Watch", Refused, message!(WatchRequest, revision: 1_u64)),
         rpc("Settings.List", OwnOnly, ()),
+        rpc("Settings.Set", OwnOnly, message!(SetSettingRequest, key: "quota_overflow", value: "reject")),
+        rpc("Settings.Set", Refused, message!(SetSettingRequest, key: "quota_total_bytes", value: "1GiB")),
         rpc("Settings.Set", Refused, message!(SetSettingRequest, key: "anonymous", value: "allow")),
         rpc(
             "Settings.Rehearse",
@@ -214,6 +222,7 @@ fn messages(&Aim { tenant, .. }: &Aim<'_>) -> Vec<Rpc> {
         rpc("Retained.Delete", OwnOnly, message!(DeleteRetainedRequest, tenant: tenant, filter: "#")),
         rpc("Sessions.List", OwnOnly, ()),
         rpc("Sessions.List", OwnOnly, message!(ListSessionsRequest, client_id: "online")),
+        rpc("Sessions.Queues", OwnOnly, message!(ListQueuesRequest, tenant: tenant)),
         rpc("Sessions.Refused", OwnOnly, ()),
         rpc("Sessions.Show", OwnOnly, message!(ShowSessionsRequest, tenant: tenant, client_id: "offline")),
         rpc(

@@ -207,6 +207,7 @@ impl Operator {
             match line.standing {
                 Standing::Confirmed => engine.totals.confirmed += 1,
                 Standing::Fenced { .. } => engine.totals.fenced += 1,
+                Standing::Exited => engine.totals.exited += 1,
                 Standing::Unconfirmed { .. } | Standing::Waiting { .. } => engine.totals.unconfirmed += 1,
             }
         }

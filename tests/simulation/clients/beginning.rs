@@ -80,10 +80,15 @@ fn initialize() -> Operation {
     }
 }
 
+/// Returns the name of the broker at `seat`. Pairs of brokers share a name, which must prove nothing.
+pub(crate) fn broker_name(seat: u8) -> String {
+    format!("broker-{}", seat / 2)
+}
+
 /// A broker that joins.
 pub(crate) fn join(seat: u8, number: u32) -> Operation {
     let node = NewNode {
-        name: name(&format!("broker-{seat}")),
+        name: name(&broker_name(seat)),
         kind: NodeKind::Broker,
         address: None,
         fingerprint: Fingerprint::of(format!("node {number}").as_bytes()),

@@ -8,6 +8,6 @@ mod operations;
 pub(crate) mod probe;
 
 pub(crate) use administrators::Operator;
-pub(crate) use beginning::{Beginning, START, begin, join};
+pub(crate) use beginning::{Beginning, START, begin, broker_name, join};
 pub(crate) use book::Book;
 pub(crate) use devices::{Device, State};

@@ -47,10 +47,13 @@ fn judge(line: &NodeStanding, scene: &Scene<'_>, revision: u64, target: u64) -> 
                 None => Ok(()),
             }
         }
+        Standing::Exited if process.is_some() => {
+            Err(format!("node {node} is reported as exited, but is running"))
+        }
         Standing::Unconfirmed { .. } if !scene.truth.never_in_force() => {
             Err(format!("node {node} is unconfirmed, and every grace there was has a bound"))
         }
-        Standing::Unconfirmed { .. } => Ok(()),
+        Standing::Exited | Standing::Unconfirmed { .. } => Ok(()),
     }
 }
 

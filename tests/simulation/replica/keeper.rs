@@ -105,6 +105,9 @@ impl Keeper {
             (self.settings, self.restored) = (settings, Some(machine.marks.restored));
         }
         self.take_settings(machine, now);
+        for (node, revision) in std::mem::take(&mut machine.marks.exited) {
+            self.leases.exit(node, revision);
+        }
         if self.nodes != machine.marks.nodes {
             self.read_rows(machine, now);
             self.nodes = machine.marks.nodes;

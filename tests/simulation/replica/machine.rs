@@ -13,6 +13,9 @@ use crate::fault::Fault;
 use crate::oracle::Digest;
 use crate::raft::{Entry, Members, Payload, Position};
 
+/// The actor of a removal with an exit proof.
+pub(crate) const SUCCESSOR: &str = "broker (successor)";
+
 /// What a command came to.
 pub(crate) type Answered = Result<Outcome, Refusal>;
 
@@ -32,6 +35,8 @@ pub(crate) struct Marks {
     /// How often the state was replaced as a whole.
     pub(crate) restored: u64,
     pub(crate) settings: VecDeque<SettingChange>,
+    /// Nodes that were removed with an exit proof, each with the revision of its removal.
+    pub(crate) exited: Vec<(u64, u64)>,
 }
 
 impl Marks {
@@ -40,6 +45,11 @@ impl Marks {
             if let Change::Setting { key, value } = change {
                 let (revision, key, value) = (event.revision.0, key.clone(), value.clone());
                 self.settings.push_back(SettingChange { revision, key, value });
+            }
+            if let Change::NodeRemoved(node) = change
+                && event.actor == SUCCESSOR
+            {
+                self.exited.push((node.0, event.revision.0));
             }
         }
     }

@@ -24,7 +24,7 @@ pub(crate) use feed::Next;
 pub(crate) use fences::Watched;
 use keeper::Keeper;
 use liaison::Liaison;
-pub(crate) use machine::{Answered, Image, Machine};
+pub(crate) use machine::{Answered, Image, Machine, SUCCESSOR};
 use watchers::Watcher;
 
 use crate::clock::{Clock, Time};

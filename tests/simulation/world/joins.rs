@@ -1,4 +1,4 @@
-//! Brokers that join anew: each start without a certificate of its own is a new node. Stands for `identity.rs` of
+//! Brokers that join anew: each start without a certificate of its own is a new node. Stands for `identity` of
 //! broker-node/broker.
 
 use std::collections::BTreeMap;
@@ -29,6 +29,7 @@ impl World {
         let node = self.brokers[usize::from(seat)].node;
         self.book.nodes.retain(|known| *known != node);
         self.book.gone.push(node);
+        self.successors.unlock(seat, node);
     }
 
     /// A broker asks to join; its process begins when it has.
@@ -50,6 +51,7 @@ impl World {
 
     /// `None`: no answer came.
     pub(super) fn join_answered(&mut self, call: u64, response: Option<Response>) {
+        self.successors.answered(call, response.as_ref());
         let Some(seat) = self.joins.calls.remove(&call) else { return };
         let known = match response {
             Some(Response::Proposed { index, answer }) => {
@@ -74,6 +76,7 @@ impl World {
 
     fn begin_broker(&mut self, seat: u8, node: u64) {
         self.book.nodes.push(node);
+        self.trust_names(seat);
         let clock = clock(&mut self.engine);
         self.brokers[usize::from(seat)] = Broker::new(seat, node, clock, &mut self.engine);
         self.start_broker(seat);

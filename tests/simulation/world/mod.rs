@@ -5,10 +5,12 @@ mod joins;
 mod nemesis;
 mod recovery;
 mod replacement;
+mod successors;
 
 use joins::Joins;
 use nemesis::Nemesis;
 use replacement::Replacement;
+use successors::Successors;
 
 use crate::broker::Broker;
 use crate::chance::Chance;
@@ -37,6 +39,7 @@ pub(crate) struct World {
     book: Book,
     nemesis: Nemesis,
     joins: Joins,
+    successors: Successors,
     replacement: Option<Replacement>,
     /// The highest number that was given to a replica.
     last_replica: u64,
@@ -99,6 +102,7 @@ impl World {
             book,
             nemesis: Nemesis::default(),
             joins: Joins::default(),
+            successors: Successors::new(seed),
             replacement: None,
             truth: Truth::new(&image, leaves, fault),
             history: History::default(),
@@ -173,6 +177,7 @@ impl World {
                 self.engine.after(SURVEY, Address::World, Timer::Survey);
                 self.go_on_replacing();
                 self.rejoin_removed();
+                self.report_exits();
                 return self.survey();
             }
             other => unreachable!("{other:?} is not the world's"),

@@ -115,6 +115,11 @@ const KEYS: &[Key] = &[
     identity!(identity_key => key, path, "... its key, PEM"),
     identity!(identity_authority => authority, path, "... the cluster authority, PEM"),
     key!(
+        runtime_directory,
+        directory,
+        "Local directory that lets the next process prove that this one has exited [default: none]"
+    ),
+    key!(
         tls_listen,
         listen,
         "MQTT over TLS: address:port, several separated by commas, or off [default: port 8883 of every address]"
@@ -206,6 +211,10 @@ const KEYS: &[Key] = &[
         "Threads that serve connections, 1 to 1024 [default: one less than processors]"
     ),
 ];
+
+fn directory(text: &str) -> Result<Option<PathBuf>, String> {
+    path(text).map(Some)
+}
 
 fn worker_threads(text: &str) -> Result<Option<usize>, String> {
     within(text, 1, 1024).map(|threads| Some(threads as usize))

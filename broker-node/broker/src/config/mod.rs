@@ -23,6 +23,7 @@ use revoq_routing::Strategy;
 use crate::error::Error;
 pub use listeners::{Listener, ListenerKind};
 pub use passphrase::Passphrase;
+pub(crate) use topic_token::OwnToken;
 pub use topic_token::TopicToken;
 pub(crate) use values::with_port;
 
@@ -39,6 +40,9 @@ pub struct Config {
     pub join_secret: Option<Secret>,
     /// A node certificate instead of a token.
     pub identity: Option<IdentityFiles>,
+    /// A local directory that survives a restart of the process. It lets the next process prove that this one has exited,
+    /// so that fences need not wait for it. None by default.
+    pub runtime_directory: Option<PathBuf>,
     /// MQTT over TLS. Default: port 8883 of every address, IPv4 and IPv6.
     pub tls_listen: Vec<SocketAddr>,
     /// MQTT without TLS. None by default.
@@ -206,6 +210,7 @@ impl Default for Config {
             join_token: None,
             join_secret: None,
             identity: None,
+            runtime_directory: None,
             tls_listen: vec![everywhere(8883)],
             tcp_listen: Vec::new(),
             ws_listen: Vec::new(),

@@ -96,6 +96,7 @@ fn fence_node(node: FenceNode) -> v1::FenceNode {
         gate_micros: micros(node.gate),
         confirmed_micros: micros(node.confirmed),
         until_ms: node.until.unwrap_or_default().0,
+        exited: node.exited,
     }
 }
 
@@ -113,6 +114,7 @@ mod tests {
             gate_micros: u64::MAX,
             confirmed_micros: 3,
             until_ms: 4,
+            exited: true,
         };
         // A leader of a later release may know more states.
         let update = v1::FenceUpdate { revision: 5, nodes: (0..9).map(node).collect(), complete: true };

@@ -11,6 +11,7 @@ mod cluster;
 mod credentials;
 mod devices;
 mod invitations;
+mod join;
 mod look_ups;
 mod node;
 mod nodes;
@@ -34,7 +35,7 @@ use prost::bytes::Bytes;
 use revoq_credentials::query::PageToken;
 use revoq_credentials::{Outcome, Revision, State};
 use revoq_proto::convert::values;
-use revoq_proto::{GRPC_MESSAGE_MAX, v1};
+use revoq_proto::{GRPC_MESSAGE_MAX, GRPC_PAGE_MAX, v1};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
@@ -91,13 +92,15 @@ impl Api {
             nodes_server::NodesServer,
             passwords_server::PasswordsServer,
             policies_server::PoliciesServer,
-            retained_server::RetainedServer,
             sessions_server::SessionsServer,
             settings_server::SettingsServer,
             tenants_server::TenantsServer,
             tokens_server::TokensServer,
             topic_maps_server::TopicMapsServer,
             topics_server::TopicsServer,
+        )
+        .add_service(
+            v1::retained_server::RetainedServer::new(self.clone()).max_encoding_message_size(GRPC_PAGE_MAX),
         )
     }
 }

@@ -1,12 +1,8 @@
-//! What nodes ask: to join, to watch, to look a certificate up, and for a server certificate.
+//! The `Node` service: joining, watching, credential lookups, server certificates and leaving.
 
 use std::pin::Pin;
 
-use revoq_consensus::StateReader;
-use revoq_credentials::{Fingerprint, NewNode, NodeKind, NodeName, Operation, query};
-use revoq_proto::client::check_address;
-use revoq_proto::convert::{parse, values};
-use revoq_proto::token::JoinToken;
+use revoq_credentials::{Fingerprint, NodeKind, Operation, Refusal, query};
 use revoq_proto::v1::node_server::Node;
 use revoq_proto::{SERVER_NAME, v1};
 use tokio_stream::Stream;
@@ -15,7 +11,8 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use super::{Api, answer};
 use crate::access::{Caller, Permit, caller};
 use crate::error::Error;
-use crate::signer::{Csr, NAMES_MAX, NodeRequest, San};
+use crate::machine::AS_SUCCESSOR;
+use crate::signer::{Csr, NAMES_MAX, San};
 
 #[async_trait]
 impl Node for Api {
@@ -82,82 +79,18 @@ impl Node for Api {
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
         answer(self.leave_cluster(&caller(&request))).await
     }
+
+    async fn report_exit(
+        &self,
+        request: Request<v1::ExitProof>,
+    ) -> Result<Response<v1::ReportExitResponse>, Status> {
+        let (caller, proof) = (caller(&request), request.into_inner());
+        let removed = self.remove_exited(&caller, &proof);
+        answer(async { Ok(v1::ReportExitResponse { node: removed.await?.unwrap_or(0) }) }).await
+    }
 }
 
 impl Api {
-    pub(super) async fn join_node(&self, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
-        let token: JoinToken = request.token.parse().map_err(|error: revoq_proto::Error| {
-            // The token itself stays out of messages and logs.
-            Error::invalid("token", "…", error.to_string())
-        })?;
-        let kind = values::node_kind("kind", request.kind)?;
-        let name: NodeName = parse("name", &request.name)?;
-        let address = address(kind, &request.address)?;
-        let public_key = Csr::parse(&request.csr)?.public_key;
-        let operations = &self.operations;
-        let reader = operations.plane.read().await?;
-        let missing = operations.plane.features.missing(&request.features);
-        if !missing.is_empty() {
-            let missing = missing.join(", ");
-            let text = format!(
-                "{kind} {name} does not know {missing}, which the cluster uses: start a newer release of it"
-            );
-            return Err(Error::Precondition(text));
-        }
-        let authority = operations.cluster_authority(&reader)?;
-        if authority.root() != token.authority_der {
-            return Err(Error::invalid("token", "…", "it is another cluster's; use one of this cluster"));
-        }
-        let joining = Caller::Joining { kind, name: name.clone() };
-        let permit = Permit::node(&joining);
-        let operation = |fingerprint| Operation::JoinNode {
-            token: token.hash(),
-            node: NewNode { name: name.clone(), kind, address: address.clone(), fingerprint },
-        };
-        // Nothing is signed for a token that would be refused.
-        operations.rehearse(&reader, permit, operation(Fingerprint([0; 32])))?.result?;
-        drop(reader);
-        let certificates = authority.issue(NodeRequest {
-            role: kind.into(),
-            name: name.as_str(),
-            public_key,
-            now: operations.now(),
-            ttl_ms: None,
-        })?;
-        let outcome = operations.change(permit, operation(Fingerprint::of(&certificates[0]))).await?;
-        let node = outcome.node.ok_or_else(|| Error::corrupt("the outcome of a join", "it has no node"))?;
-        // The token is used: whoever hears that nothing happened would try it again.
-        let reader = operations.plane.read().await.map_err(|error| {
-            Error::Consensus(revoq_consensus::Error::Unknown(format!("node {node} has joined, but: {error}")))
-        })?;
-        self.joined(
-            &reader,
-            kind,
-            v1::JoinResponse {
-                node: node.0,
-                certificates: certificates.into_iter().map(Into::into).collect(),
-                cluster_authority: authority.root().to_vec().into(),
-                ..Default::default()
-            },
-        )
-    }
-
-    fn joined(
-        &self,
-        reader: &StateReader,
-        kind: NodeKind,
-        mut response: v1::JoinResponse,
-    ) -> Result<v1::JoinResponse, Error> {
-        response.cluster = query::cluster(reader)?.map(|cluster| cluster.name).unwrap_or_default();
-        if kind == NodeKind::Replica {
-            response.key_encryption_key = self.operations.key_encryption_key.bytes().to_vec().into();
-            let nodes = query::nodes(reader)?;
-            let replicas = nodes.iter().filter(|node| node.kind == NodeKind::Replica);
-            response.replicas = replicas.map(v1::Replica::from).collect();
-        }
-        Ok(response)
-    }
-
     async fn leave_cluster(&self, caller: &Caller) -> Result<v1::LeaveResponse, Error> {
         let Caller::Broker { node, .. } = caller else {
             return Err(Error::Precondition("only broker nodes leave by themselves".to_owned()));
@@ -165,6 +98,41 @@ impl Api {
         let operation = Operation::RemoveNode { node: *node };
         let outcome = self.operations.change(Permit::node(caller), operation).await?;
         Ok(v1::LeaveResponse { revision: outcome.revision.0 })
+    }
+
+    /// Removes the broker node that signed `proof`, and returns its id if it was a member. Only the certificate identifies
+    /// that node, never a name or an address.
+    async fn remove_exited(&self, caller: &Caller, proof: &v1::ExitProof) -> Result<Option<u64>, Error> {
+        let Caller::Broker { node: successor, .. } = caller else {
+            return Err(Error::Precondition("only broker nodes report exits".to_owned()));
+        };
+        let is_signed =
+            x509_parser::parse_x509_certificate(&proof.certificate).is_ok_and(|(_, certificate)| {
+                proof.is_signed_by(&certificate.public_key().subject_public_key.data)
+            });
+        if !is_signed {
+            return Err(Error::invalid(
+                "signature",
+                "…",
+                "send an exit proof signed with its certificate's key",
+            ));
+        }
+        let plane = &self.operations.plane;
+        let row = query::node_by_fingerprint(&plane.read().await?, &Fingerprint::of(&proof.certificate))?;
+        let Some(row) = row else { return Ok(None) };
+        if row.kind != NodeKind::Broker || row.id == *successor {
+            return Err(Error::invalid(
+                "certificate",
+                row.name,
+                "send the exit proof of another broker node",
+            ));
+        }
+        let actor = format!("{caller}{AS_SUCCESSOR}");
+        match Box::pin(plane.propose(&actor, Operation::RemoveNode { node: row.id })).await? {
+            Ok(_) => Ok(Some(row.id.0)),
+            Err(Refusal::NotFound { .. }) => Ok(None),
+            Err(refusal) => Err(refusal.into()),
+        }
     }
 
     async fn issue_server(
@@ -182,16 +150,6 @@ impl Api {
         let chain = authority.issue_server(name.as_str(), public_key, names, operations.now())?;
         Ok(v1::IssueServerCertificateResponse { certificates: chain.into_iter().map(Into::into).collect() })
     }
-}
-
-fn address(kind: NodeKind, address: &str) -> Result<Option<String>, Error> {
-    if kind == NodeKind::Broker {
-        return Ok(None);
-    }
-    check_address(address).map_err(|_| {
-        Error::invalid("address", address, "the host:port at which other replicas reach this one")
-    })?;
-    Ok(Some(address.to_owned()))
 }
 
 /// A broker must not pass for a replica: clients know those by one name.

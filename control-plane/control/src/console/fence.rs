@@ -108,7 +108,7 @@ fn row(node: &FenceNode) -> [Markup; 5] {
     let confirmed = (node.state == "confirmed").then_some(node);
     [
         parts::cell(&node.name),
-        parts::state(&node.state),
+        html! { (parts::state(&node.state)) @if node.exited == Some(true) { " (exited)" } },
         html! { @if let Some(node) = confirmed { (node.sessions_cut) } },
         html! { @if let Some(node) = confirmed { (milliseconds(node.confirmed_micros)) } },
         parts::time(node.until),

@@ -146,6 +146,7 @@ fn fence_node(line: NodeStanding, applied: Option<Moment>, begun: (Moment, u64))
         Standing::Waiting { until } => (FenceState::Waiting, Some(until)),
         Standing::Confirmed => (FenceState::Confirmed, None),
         Standing::Fenced { since } => (FenceState::Fenced, since),
+        Standing::Exited => (FenceState::Fenced, None),
         Standing::Unconfirmed { since } => (FenceState::Unconfirmed, Some(since)),
     };
     let confirmed = line.received.zip(applied).filter(|_| state == FenceState::Confirmed);
@@ -157,6 +158,7 @@ fn fence_node(line: NodeStanding, applied: Option<Moment>, begun: (Moment, u64))
         gate_micros: line.cut.map_or(0, |cut| micros(cut.gate)),
         confirmed_micros: confirmed.map_or(0, |(received, applied)| micros(received.saturating_sub(applied))),
         until_ms: until.map_or(0, |until| wall_at(until, begun)),
+        exited: line.standing == Standing::Exited,
     }
 }
 

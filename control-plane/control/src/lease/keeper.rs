@@ -292,6 +292,9 @@ impl LeaseKeeper {
         self.take_settings(account);
         let nodes = self.marks.nodes();
         self.marks.take_gone().into_iter().for_each(|node| account.leases.end(node));
+        for (node, revision) in self.marks.take_exited() {
+            account.leases.exit(node, revision);
+        }
         if account.nodes != nodes {
             self.read_rows(account)?;
             account.nodes = nodes;

@@ -49,6 +49,12 @@ pub(crate) enum Fault {
     EarlierProofCounts,
     /// `Leases::led` accepts a proof from a term that the keeper has not learned of yet.
     LaterProofCounts,
+    /// `Api::remove_exited` removes a node because a new one has the same name.
+    TrustsNames,
+    /// `RuntimeDirectory::examine` does not compare the identity of the file.
+    TrustsCopies,
+    /// `RuntimeDirectory::deposit` releases the lock while the process is running.
+    LockReleasedEarly,
 }
 
 impl Fault {
@@ -79,6 +85,8 @@ pub(crate) struct Config {
     pub(crate) acks_late: bool,
     /// Broker processes may be killed or shut down gracefully, and then restart.
     pub(crate) restarts: bool,
+    /// Broker processes may exit for good, and new nodes may report them as exited.
+    pub(crate) successors: bool,
     /// Leadership proofs take time, interleave with other steps, and may fail.
     pub(crate) proofs_late: bool,
     /// The third replica may miss an election.
@@ -101,6 +109,7 @@ impl Config {
         window: 2,
         acks_late: false,
         restarts: false,
+        successors: false,
         proofs_late: false,
         votes: false,
         track: false,

@@ -27,7 +27,10 @@
 //! - A deposed leader grants nothing, so state that would only make it wait longer is dropped. So is any
 //!   renewal that no broker is waiting for.
 //!
-//! Not modelled: nodes joining or being removed, changes of settings, and the limits on leases and processes.
+//! A successor is an ordinary new node, so only its report of a predecessor's exit is modelled.
+//!
+//! Not modelled: nodes joining or being removed by an administrator, changes of settings, and the limits on
+//! leases and processes.
 mod config;
 mod normalize;
 mod protocol;
@@ -73,6 +76,7 @@ fn assert_counterexample(config: Config) {
 const ONE_BROKER: Config = Config { brokers: 1, ..Config::MAIN };
 const LATE_PROOFS: Config = Config { proofs_late: true, ..ONE_BROKER };
 const RESTARTS: Config = Config { restarts: true, ..ONE_BROKER };
+const SUCCESSORS: Config = Config { successors: true, acks_late: true, ..ONE_BROKER };
 
 const TRACKED: &[Reachable] = &[
     ("a fence is complete by acks, and the broker serves", |_, world| {
@@ -138,6 +142,16 @@ fn processes_that_crash_or_shut_down() {
 }
 
 #[test]
+fn successors_report_exited_processes() {
+    check("successors", SUCCESSORS, &[]);
+    // With an unbounded grace period, only an exit proof can complete a fence that the broker has not confirmed.
+    let proved: &[Reachable] = &[("an exit proof completes a fence", |_, world| {
+        world.brokers[0].removed && world.brokers[0].swept < world.fenced
+    })];
+    check("successors, unbounded grace", Config { grace: Grace::Never, ..SUCCESSORS }, proved);
+}
+
+#[test]
 fn larger_configurations() {
     if is_long() {
         check("two brokers, late acks", Config { acks_late: true, ..Config::MAIN }, &[]);
@@ -173,4 +187,7 @@ faults! {
     fault_duplicate_queued: DuplicateQueued in LATE_PROOFS;
     fault_earlier_proof_counts: EarlierProofCounts in RESTARTS;
     fault_later_proof_counts: LaterProofCounts in ONE_BROKER;
+    fault_trusts_names: TrustsNames in SUCCESSORS;
+    fault_trusts_copies: TrustsCopies in SUCCESSORS;
+    fault_lock_released_early: LockReleasedEarly in SUCCESSORS;
 }

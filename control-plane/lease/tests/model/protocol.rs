@@ -2,7 +2,7 @@
 use stateright::{Model, Property};
 
 use crate::config::{Config, Fault};
-use crate::steps::Step;
+use crate::steps::{Evidence, Step};
 use crate::tracker::RenewalId;
 use crate::world::{REPLICAS, World};
 
@@ -53,8 +53,16 @@ impl Protocol {
         }
     }
 
-    fn actions_of_broker(&self, broker: usize, steps: &mut Vec<Step>) {
+    fn actions_of_broker(&self, world: &World, broker: usize, steps: &mut Vec<Step>) {
         let config = &self.config;
+        if config.successors {
+            let evidence = [Evidence::Name, Evidence::Copy, Evidence::Original];
+            steps.extend(evidence.map(|evidence| Step::ReportExit { broker, evidence }));
+            steps.push(Step::Exit(broker));
+        }
+        if world.brokers[broker].exited {
+            return;
+        }
         steps.push(Step::Event(broker));
         let lags = config.lag_min..=config.lag_worst();
         steps.extend(lags.map(|lag| Step::Renew { broker, lag }));
@@ -81,7 +89,7 @@ impl Model for Protocol {
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
         steps.extend([Step::Tick, Step::Deny]);
         (0..REPLICAS).for_each(|replica| self.actions_of_replica(world, replica, steps));
-        (0..self.config.brokers).for_each(|broker| self.actions_of_broker(broker, steps));
+        (0..self.config.brokers).for_each(|broker| self.actions_of_broker(world, broker, steps));
     }
 
     fn next_state(&self, world: &World, step: Step) -> Option<World> {

@@ -3,6 +3,17 @@ use crate::config::{Config, Fault, Small};
 use crate::tracker::{Proof, RenewalId, Tracker};
 use crate::world::{REPLICAS, Renewal, World};
 
+/// What a new node knows about an older one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// Both have the same name.
+    Name,
+    /// It has a copy of the older node's runtime directory, in which nothing is locked.
+    Copy,
+    /// It has the older node's runtime directory.
+    Original,
+}
+
 /// One state transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -47,6 +58,11 @@ pub(crate) enum Step {
     Restart { broker: usize, farewell: bool },
     /// The predecessor's last ack or farewell reaches a leader: `Watcher::standing`.
     LastAck { broker: usize, replica: usize },
+    /// The broker's process is killed, and its node never runs again.
+    Exit(usize),
+    /// A new node examines its evidence and reports the broker as exited: `RuntimeDirectory::examine`,
+    /// `Api::remove_exited`.
+    ReportExit { broker: usize, evidence: Evidence },
     /// Fault only: `LeaseKeeper::settle` obtains its proof.
     Settle(usize),
     /// Fault only: `LeaseKeeper::settle` records its proof.
@@ -77,6 +93,8 @@ impl World {
             Step::Lapse(broker) => self.lapse(broker)?,
             Step::Restart { broker, farewell } => self.restart(broker, farewell, config),
             Step::LastAck { broker, replica } => self.last_ack(broker, replica, config)?,
+            Step::Exit(broker) => self.exit(broker),
+            Step::ReportExit { broker, evidence } => self.report_exit(broker, evidence, config)?,
             Step::Settle(replica) => self.begin_settling(replica)?,
             Step::RecordProof(replica) => self.record_proof(replica)?,
         }
@@ -331,6 +349,21 @@ impl World {
         let known = tracker.nodes[broker].processes[1];
         (known.acked < acked || farewell && !known.ended)
             .then(|| tracker.acknowledge((broker, 1), acked, farewell, config))
+    }
+
+    fn exit(&mut self, broker: usize) {
+        let broker = &mut self.brokers[broker];
+        (broker.exited, broker.fresh) = (true, 0);
+    }
+
+    fn report_exit(&mut self, broker: usize, evidence: Evidence, config: &Config) -> Option<()> {
+        let is_accepted = match evidence {
+            Evidence::Name => config.has(Fault::TrustsNames),
+            Evidence::Copy => config.has(Fault::TrustsCopies),
+            Evidence::Original => self.brokers[broker].exited || config.has(Fault::LockReleasedEarly),
+        };
+        let can_commit = (0..REPLICAS).any(|replica| self.can_prove(replica));
+        (is_accepted && can_commit).then(|| self.brokers[broker].removed = true)
     }
 
     fn begin_settling(&mut self, replica: usize) -> Option<()> {

@@ -1,6 +1,6 @@
 //! The model's state.
 use crate::config::{Config, Fault, Small};
-use crate::tracker::{BROKERS_MAX, RENEWALS_MAX, Tracker};
+use crate::tracker::{BROKERS_MAX, Node, RENEWALS_MAX, Tracker};
 
 pub(crate) const REPLICAS: usize = 3;
 
@@ -46,6 +46,10 @@ pub(crate) struct Broker {
     pub(crate) unnoticed: bool,
     /// Fault only: the `swept` and `fresh` values of a predecessor that is still running.
     pub(crate) overlap: (Small, Small),
+    /// The process has exited, and no other process will run as this node.
+    pub(crate) exited: bool,
+    /// The node's removal with an exit proof is committed.
+    pub(crate) removed: bool,
     pub(crate) history: History,
 }
 
@@ -142,6 +146,10 @@ impl World {
                 let swept = if config.has(Fault::AckBeforeSweep) { broker.view } else { broker.swept };
                 self.trackers().for_each(|tracker| tracker.acknowledge((at, 0), swept, false, config));
             }
+        }
+        // `Leases::exit`, on every replica as soon as the removal is committed.
+        for (at, _) in self.brokers.into_iter().enumerate().filter(|(_, broker)| broker.removed) {
+            self.trackers().for_each(|tracker| tracker.nodes[at] = Node::default());
         }
         self.fence(config);
         if config.track {

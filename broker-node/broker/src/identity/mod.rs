@@ -1,5 +1,8 @@
-//! Who this node is in the cluster: a certificate got with a join token, its key never leaving memory, or one from
-//! files.
+//! The node's identity in the cluster: a certificate from files, or one obtained with a join token, whose key never leaves
+//! memory.
+
+mod predecessors;
+mod runtime_directory;
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,6 +19,8 @@ use tonic::{Code, Response, Status};
 
 use crate::config::{Config, IdentityFiles};
 use crate::error::Error;
+pub(crate) use predecessors::report_exits;
+use runtime_directory::RuntimeDirectory;
 
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -23,26 +28,30 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A member of the cluster.
 pub(crate) struct Member {
     pub(crate) node: NodeId,
-    /// What the cluster calls it.
+    /// The node's name in the cluster.
     pub(crate) name: String,
     pub(crate) identity: Identity,
-    /// Its key dies with the process, and its place in the cluster can go with it.
+    /// The node joined with a token, so its key and its membership end with this process.
     pub(crate) joined: bool,
+    /// Where earlier processes may have left their exit proofs.
+    pub(crate) runtime_directory: Option<RuntimeDirectory>,
 }
 
-/// Becomes a member. Waits for the control plane as long as it takes; a refusal is final.
+/// Becomes a member. Waits for the control plane indefinitely, but fails if it rejects the node.
 pub(crate) async fn obtain(config: &Config) -> Result<Member, Error> {
+    let directory = config.runtime_directory.as_deref().map(RuntimeDirectory::open).transpose()?.flatten();
     match (&config.identity, &config.join_token, &config.join_secret) {
-        (Some(files), ..) => from_files(config, files),
-        (None, Some(token), _) => join(config, &token.parse()?).await,
-        (None, None, Some(secret)) => join(config, &invitation(config, secret).await?).await,
+        // The next process is the same node, so this one must not leave an exit proof.
+        (Some(files), ..) => Ok(Member { runtime_directory: directory, ..from_files(config, files)? }),
+        (None, Some(token), _) => join(config, &token.parse()?, directory).await,
+        (None, None, Some(secret)) => join(config, &invitation(config, secret).await?, directory).await,
         (None, None, None) => {
             Err(Error::Incomplete("neither a join token nor a node certificate is given".to_owned()))
         }
     }
 }
 
-/// A token for this start, from replicas that share the secret.
+/// Requests a join token from replicas that share the secret.
 async fn invitation(config: &Config, secret: &Secret) -> Result<JoinToken, Error> {
     let tls = secret.tls(Sharers::Brokers)?;
     let channel = ControlChannel::new(&config.control_plane, &tls, Options::default())?;
@@ -72,7 +81,7 @@ fn from_files(config: &Config, files: &IdentityFiles) -> Result<Member, Error> {
         authority_pem: read("cluster authority", &files.authority)?,
     };
     let name = common_name(&identity)?.unwrap_or_else(|| config.name.clone());
-    Ok(Member { node: NodeId(files.node), name, identity, joined: false })
+    Ok(Member { node: NodeId(files.node), name, identity, joined: false, runtime_directory: None })
 }
 
 /// The name with which the node joined.
@@ -82,25 +91,48 @@ fn common_name(identity: &Identity) -> Result<Option<String>, Error> {
     Ok(fields.and_then(|fields| fields.value(&Field::Subject("CN".to_owned())).map(str::to_owned)))
 }
 
-async fn join(config: &Config, token: &JoinToken) -> Result<Member, Error> {
+/// Joins in two steps. The first changes nothing and the second is idempotent, so a lost response cannot waste the token.
+async fn join(
+    config: &Config,
+    token: &JoinToken,
+    mut directory: Option<RuntimeDirectory>,
+) -> Result<Member, Error> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| own(&error))?;
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, config.name.as_str());
     let csr = parameters.serialize_request(&key).map_err(|error| own(&error))?;
-    let request = v1::JoinRequest {
+    let mut request = v1::JoinRequest {
         token: token.to_string(),
         kind: v1::NodeKind::Broker.into(),
         name: config.name.clone(),
         csr: csr.der().to_vec().into(),
-        address: String::new(),
         features: features::known(),
+        prepare: true,
+        ..Default::default()
     };
     let channel = ControlChannel::new(
         &config.control_plane,
         &Tls::anonymous(&token.authority_der),
         Options::default(),
     )?;
-    let response = ask(&channel, &request).await?;
+    let mut deposit = |response: &v1::JoinResponse| match (&mut directory, response.certificates.first()) {
+        (Some(directory), Some(leaf)) => {
+            directory.deposit(&v1::ExitProof::sign(leaf, &key).map_err(|error| own(&error))?)
+        }
+        _ => Ok(()),
+    };
+    let mut response = ask(&channel, &request).await?;
+    // Before the node exists, so that no crash can leave a node without a proof.
+    deposit(&response)?;
+    if !response.offer.is_empty() {
+        (request.prepare, request.offer) = (false, response.offer);
+        let offered = response.certificates;
+        response = ask(&channel, &request).await?;
+        // A replica of an earlier release ignores the offer and issues another certificate.
+        if response.certificates != offered {
+            deposit(&response)?;
+        }
+    }
     if response.cluster_authority[..] != token.authority_der[..] {
         return Err(Error::Join(
             "the cluster answers with another authority than the token names".to_owned(),
@@ -112,7 +144,13 @@ async fn join(config: &Config, token: &JoinToken) -> Result<Member, Error> {
         key_pem: key.serialize_pem(),
         authority_pem: pem::encode(pem::CERTIFICATE, &token.authority_der),
     };
-    Ok(Member { node: NodeId(response.node), name: config.name.clone(), identity, joined: true })
+    Ok(Member {
+        node: NodeId(response.node),
+        name: config.name.clone(),
+        identity,
+        joined: true,
+        runtime_directory: directory,
+    })
 }
 
 async fn ask(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
@@ -126,7 +164,7 @@ async fn ask(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1::
     .await
 }
 
-/// Asks again while it is sure that nothing happened; a token may be good for one time only.
+/// Repeats an idempotent request until it succeeds or is rejected.
 async fn until_answered<T, F>(mut ask: impl FnMut() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<Response<T>, Status>>,
@@ -143,7 +181,7 @@ where
     }
 }
 
-/// The control plane understood, and said no.
+/// Returns whether the control plane rejected the request.
 fn is_final(status: &Status) -> bool {
     matches!(
         status.code(),
