@@ -25,7 +25,7 @@ where
     let matches = command().try_get_matches_from(arguments)?;
     let mut config = given(&matches, Limits::default())?;
     if config.limits_by_memory
-        && let Some(memory) = memory::available(Path::new("/"))
+        && let Some(memory) = revoq_proto::memory::available()
     {
         // What is given wins over these too.
         config = given(&matches, memory::limits(memory))?;

@@ -1,7 +1,4 @@
-//! How much memory the process may use, and the limits that follow from it.
-
-use std::fs::read_to_string;
-use std::path::Path;
+//! The default limits for a given memory limit.
 
 use super::Limits;
 
@@ -49,74 +46,9 @@ pub(super) fn tell(memory: usize, limits: &Limits) {
     );
 }
 
-/// Bytes that the process may use: what the machine has, or less where a control group allows less. `None` where the system doesn't
-/// say. `root` is `/`, but for tests.
-pub(super) fn available(root: &Path) -> Option<usize> {
-    let groups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    groups.lines().filter_map(|line| allowed(root, line)).chain(installed(root)).min()
-}
-
-/// What the machine has.
-fn installed(root: &Path) -> Option<usize> {
-    let text = read_to_string(root.join("proc/meminfo")).ok()?;
-    let kibibytes = text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"))?;
-    kibibytes.trim().parse::<usize>().ok()?.checked_mul(1024)
-}
-
-/// What a line of `/proc/self/cgroup` allows: `NUMBER:CONTROLLERS:GROUP`, without controllers in version 2. Each group is bound by
-/// those above it too. In a container its own group is often mounted as the topmost one, whatever its name.
-fn allowed(root: &Path, line: &str) -> Option<usize> {
-    let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-    let (mount, file) = match controllers {
-        "" => ("sys/fs/cgroup", "memory.max"),
-        _ if controllers.split(',').any(|controller| controller == "memory") => {
-            ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
-        }
-        _ => return None,
-    };
-    let groups = Path::new(group.trim_start_matches('/')).ancestors();
-    let limits = groups.filter_map(|group| read_to_string(root.join(mount).join(group).join(file)).ok());
-    // Without a limit, version 2 says `max`.
-    limits.filter_map(|limit| limit.trim().parse().ok()).min()
-}
-
 #[cfg(test)]
 mod tests {
-    use std::fs::{create_dir_all, write};
-
     use super::*;
-
-    /// What a process may use on a system with these files.
-    fn with(files: &[(&str, &str)]) -> Option<usize> {
-        let root = tempfile::tempdir().expect("a folder");
-        for (name, content) in files {
-            let file = root.path().join(name);
-            create_dir_all(file.parent().expect("it is in a folder")).expect("it is made");
-            write(file, content).expect("it is written");
-        }
-        available(root.path())
-    }
-
-    #[test]
-    fn the_least_of_machine_and_control_groups_counts() {
-        let machine = ("proc/meminfo", "MemTotal:        2048 kB\nMemFree:         1024 kB\n");
-        let (v1, v2) = ("5:cpu,cpuacct:/a\n4:memory:/a/b\n0::/\n", "0::/a/b\n");
-        for (groups, limits, expected) in [
-            (v2, &[][..], 2_097_152),
-            (v2, &[("sys/fs/cgroup/a/b/memory.max", "1000\n")], 1000),
-            (v2, &[("sys/fs/cgroup/a/b/memory.max", "max\n"), ("sys/fs/cgroup/a/memory.max", "900\n")], 900),
-            // In a container.
-            (v2, &[("sys/fs/cgroup/memory.max", "800\n")], 800),
-            (v2, &[("sys/fs/cgroup/memory.max", "4000000\n")], 2_097_152),
-            (v2, &[("sys/fs/cgroup/other/memory.max", "1\n")], 2_097_152),
-            (v1, &[("sys/fs/cgroup/memory/a/b/memory.limit_in_bytes", "700\n")], 700),
-            (v1, &[("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n")], 2_097_152),
-        ] {
-            let files = [&[machine, ("proc/self/cgroup", groups)], limits].concat();
-            assert_eq!(with(&files), Some(expected), "{files:?}");
-        }
-        assert_eq!(with(&[]), None);
-    }
 
     #[test]
     fn with_enough_memory_the_limits_are_the_defaults() {
