@@ -80,6 +80,11 @@ impl Daemon {
         figure(&self.proc().await?, "VmRSS").with_context(|| self.host.to_string())
     }
 
+    /// Its peak resident memory in KiB.
+    pub async fn resident_peak_kib(&self) -> Result<u64> {
+        figure(&self.proc().await?, "VmHWM").with_context(|| self.host.to_string())
+    }
+
     /// How often its threads have gone to sleep since they began.
     pub async fn sleeps(&self) -> Result<u64> {
         let mut sleeps = 0;

@@ -6,16 +6,16 @@ use openraft::SnapshotPolicy;
 
 use crate::{Error, Features};
 
-/// Maximum size of a command in bytes: an MQTT packet of the default maximum size (1 MiB), plus overhead.
-pub const COMMAND_SIZE_MAX: usize = 1088 * 1024;
+/// Maximum size of a command in bytes: an MQTT packet of 16 MiB, plus overhead.
+pub const COMMAND_SIZE_MAX: usize = 17 * 1024 * 1024 + 64 * 1024;
+/// Maximum size of a command that replicas of every release accept, in bytes.
+pub const COMMAND_SIZE_PORTABLE: usize = 1088 * 1024;
 /// Maximum size of a gRPC message between replicas, in bytes.
-pub const MESSAGE_SIZE_MAX: usize = 4 * 1024 * 1024;
-/// Maximum bytes of log entries in one append request. A single entry may exceed it.
-pub(crate) const APPEND_BYTES_MAX: usize = MESSAGE_SIZE_MAX / 4;
+pub const MESSAGE_SIZE_MAX: usize = 18 * 1024 * 1024;
+/// Maximum bytes of log entries in one read or append request. A single entry may exceed it.
+pub(crate) const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// Size in bytes at which a batch of state writes is committed and a new one is started.
 pub(crate) const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Target size of each SST file of a snapshot, in bytes.
-pub(crate) const SNAPSHOT_FILE_BYTES: u64 = 64 * 1024 * 1024;
 /// Size of a snapshot chunk on the wire, in bytes.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 /// How long a request is retried while there is no leader.
@@ -25,14 +25,16 @@ pub(crate) const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum timeout of an append request. It allows for a slow flush, so that it expires only if the follower
 /// may be dead.
 pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// The slowest link to a follower, in bytes per second. It extends the timeout of a large append request.
+pub(crate) const APPEND_RATE_MIN: u64 = 2 * 1024 * 1024;
 /// How long the leader may take to confirm its leadership with a quorum.
 pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a membership change may take, including catch-up.
 pub(crate) const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a new replica may take to respond to the leader for the first time.
 pub(crate) const LEARNER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a snapshot may take to transfer and install.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// How long a snapshot transfer may make no progress, and how long the installation may take.
+const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The configuration of one group on one replica.
 #[derive(Clone, Debug)]
@@ -52,18 +54,15 @@ pub struct Config {
     pub election_max: Duration,
     /// The interval between comparisons of the replicas' state digests.
     pub compare: Duration,
-    /// The number of log entries between compactions, and the number retained for lagging followers. Ignored
-    /// if `log_bytes_max` is set.
+    /// The log is compacted after this many entries, and at most this many are retained.
     pub snapshot_logs: u64,
-    /// The bytes of log entries between compactions, or `None` for no byte limit. About as many are retained
-    /// for lagging followers.
+    /// The log is compacted after this many bytes, and at most this many are retained, so it takes about twice
+    /// this size. `None` derives the limit from the size of the disk.
     ///
-    /// The log therefore takes twice this size, plus whatever is appended during a compaction or during an
-    /// append request to a follower, which times out after a second.
-    ///
-    /// A follower that lags further receives a snapshot. It never catches up if this many bytes are appended
-    /// before the snapshot is installed.
+    /// For a lagging follower, the leader retains up to half the size of the state instead.
     pub log_bytes_max: Option<u64>,
+    /// The size of the largest command that the group accepts, in bytes. At most [`COMMAND_SIZE_MAX`].
+    pub command_size_max: usize,
     /// The number of recent indexes whose changes [`crate::Group::changes`] can return.
     pub changes_kept: u64,
     /// The features that this binary supports, and those that the log requires.
@@ -83,27 +82,24 @@ impl Config {
             compare: Duration::from_secs(1),
             snapshot_logs: 20_000,
             log_bytes_max: None,
+            command_size_max: COMMAND_SIZE_PORTABLE,
             changes_kept: 100_000,
             features: Arc::default(),
         }
     }
 
     pub(crate) fn raft(&self) -> Result<Arc<openraft::Config>, Error> {
-        let by_count = (SnapshotPolicy::LogsSinceLast(self.snapshot_logs.max(1)), self.snapshot_logs);
-        // With a byte limit, only `run_compaction` triggers snapshots and purges.
-        let by_bytes = (SnapshotPolicy::Never, u64::MAX);
-        let (snapshot_policy, kept) = if self.log_bytes_max.is_none() { by_count } else { by_bytes };
         let config = openraft::Config {
             cluster_name: format!("group-{}", self.group),
             heartbeat_interval: millis(self.heartbeat),
             election_timeout_min: millis(self.election_min),
             election_timeout_max: millis(self.election_max),
-            install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
+            install_snapshot_timeout: millis(SNAPSHOT_STALL_TIMEOUT),
             max_payload_entries: 1024,
             replication_lag_threshold: self.snapshot_logs.saturating_mul(2).max(1),
-            snapshot_policy,
-            max_in_snapshot_log_to_keep: kept,
-            purge_batch_size: (self.snapshot_logs / 4).clamp(1, 4096),
+            // Only `run_compaction` triggers snapshots and purges.
+            snapshot_policy: SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: u64::MAX,
             // Replicate while the leader is still flushing, so that a commit waits for the slower of the two
             // flushes rather than their sum.
             broadcast_submitted_on_append: Some(true),

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::Error;
 use crate::channels::{ANY_NODE, CallError, Lane};
-use crate::config::{COMMAND_SIZE_MAX, NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
+use crate::config::{NO_LEADER_TIMEOUT, PROOF_TIMEOUT, PROPOSE_TIMEOUT};
 use crate::group::{Group, Proof, Proposed};
 use crate::machine::Machine;
 use crate::types::{Blob, TypeConfig, decode};
@@ -32,7 +32,7 @@ impl<M: Machine> Group<M> {
     /// never will.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Proposed, Error> {
         let command = command.into();
-        check_size(&command)?;
+        check_size(&command, self.config().command_size_max)?;
         let local = || self.propose_local(command.clone());
         self.at_leader(local, Kind::Propose, || command.to_vec(), PROPOSE_TIMEOUT).await
     }
@@ -144,8 +144,8 @@ impl<M: Machine> Group<M> {
 /// The delay between retries while there is no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-pub(crate) fn check_size(command: &Bytes) -> Result<(), Error> {
-    let (limit, actual) = (COMMAND_SIZE_MAX as u64, command.len() as u64);
+pub(crate) fn check_size(command: &Bytes, size_max: usize) -> Result<(), Error> {
+    let (limit, actual) = (size_max as u64, command.len() as u64);
     if actual <= limit {
         return Ok(());
     }

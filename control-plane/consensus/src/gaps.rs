@@ -5,7 +5,6 @@
 use std::io;
 
 use rocksdb::LiveFile;
-use rocksdb::properties::AGGREGATED_TABLE_PROPERTIES;
 
 use crate::store::GroupStore;
 use crate::types::io_error;
@@ -18,7 +17,7 @@ pub(crate) fn first_gap(store: &GroupStore, first: u64) -> io::Result<Option<u64
     let mut tables = gapless_tables(store)?;
     let mut rows = store.db().raw_iterator_cf(&store.log_family()?);
     let mut expected = first;
-    rows.seek_to_first();
+    rows.seek(first.to_be_bytes());
     while let Some(found) = rows.key() {
         if found != expected.to_be_bytes() {
             return Ok(Some(expected));
@@ -62,10 +61,8 @@ fn gapless_tables(store: &GroupStore) -> io::Result<Vec<IndexRange>> {
 
 /// Returns the total number of rows and of deletions in all SST files of the log.
 fn rows_and_deletions(store: &GroupStore) -> io::Result<Option<(u64, u64)>> {
-    let text = store.db().property_value_cf(&store.log_family()?, AGGREGATED_TABLE_PROPERTIES);
-    let text = text.map_err(io_error)?.unwrap_or_default();
-    let sum = |name| text.split("; ").find_map(|part| part.strip_prefix(name)?.parse::<u64>().ok());
-    Ok(sum("# entries=").zip(sum("# deletions=")))
+    let [rows, deletions] = store.table_totals(&store.log_family()?, ["# entries", "# deletions"])?;
+    Ok(rows.zip(deletions))
 }
 
 fn range(table: &LiveFile) -> Option<IndexRange> {

@@ -23,9 +23,13 @@ use crate::log_size::LogSize;
 use crate::machine::Machine;
 use crate::network::Network;
 use crate::reader::StateReader;
+use crate::reclaim::run_reclaim;
 use crate::state::{SharedState, StateMachine};
 use crate::store::Store;
 use crate::types::TypeConfig;
+
+/// [`Progress::leader`] names a leader that has been silent for less than this, so that a stall is not an outage.
+const LEADER_SILENCE_MIN: Duration = Duration::from_secs(3);
 
 /// One replica of a Raft group. Clones refer to the same replica.
 pub struct Group<M: Machine> {
@@ -113,6 +117,24 @@ pub struct Status {
     pub differing: Vec<u64>,
 }
 
+/// A replica's position in its group, for comparison with the other replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The leader, unless this replica is out of contact with it, or is itself a leader without a quorum.
+    pub leader: Option<u64>,
+    /// The current term.
+    pub term: u64,
+    /// Index of the last applied entry.
+    pub applied: u64,
+    /// The highest index known to be committed.
+    pub committed: u64,
+    /// The term and index of the last log entry. Of two replicas, the one with the greater pair has every
+    /// committed entry that the other has.
+    pub last_log: (u64, u64),
+    /// A quorum is a majority of each set. There are two during a membership change, and none in an empty log.
+    pub voter_sets: Vec<Vec<u64>>,
+}
+
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
@@ -164,8 +186,10 @@ impl<M: Machine> Group<M> {
             channels: Arc::clone(&channels),
             store: rows,
             log_size: Arc::clone(&log_size),
+            transfers: Arc::clone(&shared_state.transfers),
         };
-        let states = StateMachine::open(Arc::clone(&shared_state), Arc::clone(&machine))?;
+        let mut states = StateMachine::open(Arc::clone(&shared_state), Arc::clone(&machine))?;
+        states.replay(&mut log).await?;
         let raft = Raft::build(config.node, config.raft()?, network, log, states)
             .await
             .map_err(|e| Error::Storage(e.to_string()))?;
@@ -199,10 +223,9 @@ impl<M: Machine> Group<M> {
     fn spawn_tasks(&self, fault: watch::Receiver<Option<Error>>) {
         tokio::spawn(supervise(Arc::downgrade(&self.inner), fault));
         self.spawn_until_closed(run_comparison(Arc::downgrade(&self.inner), self.config().compare));
-        if let Some(bytes_max) = self.config().log_bytes_max {
-            let log_size = Arc::clone(&self.inner.log_size);
-            self.spawn_until_closed(run_compaction(Arc::downgrade(&self.inner), log_size, bytes_max));
-        }
+        let (log_size, interval) = (Arc::clone(&self.inner.log_size), self.compaction_interval());
+        self.spawn_until_closed(run_compaction(Arc::downgrade(&self.inner), log_size, interval));
+        self.spawn_until_closed(run_reclaim(Arc::downgrade(&self.inner.shared_state)));
     }
 
     fn spawn_until_closed(&self, work: impl Future<Output = ()> + Send + 'static) {
@@ -312,12 +335,40 @@ impl<M: Machine> Group<M> {
     pub fn is_cut_off(&self, max_wait: Duration) -> bool {
         let metrics = self.raft().metrics();
         let now = metrics.borrow_watched();
-        let is_alone = now.membership_config.membership().voter_ids().count() == 1;
+        let is_alone = now.membership_config.membership().voter_ids().eq([self.config().node]);
         let is_silent = match now.state {
             ServerState::Leader => now.last_quorum_acked.is_some_and(|at| at.elapsed() > max_wait),
             _ => self.inner.last_append.lock().elapsed() > max_wait,
         };
         !is_alone && is_silent
+    }
+
+    /// Returns whether this replica is a voter, and the change that made it one is complete.
+    #[must_use]
+    pub fn is_voter(&self) -> bool {
+        let metrics = self.raft().metrics();
+        let now = metrics.borrow_watched();
+        matches!(&now.committed_membership_config.membership().get_joint_config()[..],
+            [voters] if voters.contains(&self.config().node))
+    }
+
+    /// Returns this replica's position in the group.
+    #[must_use]
+    pub fn progress(&self) -> Progress {
+        let Status { node, leader, term, applied, committed, .. } = self.status();
+        let is_leader = self.inner.leadership.borrow().is_leader;
+        let last_log = self.raft().data_metrics().borrow_watched().last_log;
+        let members = Arc::clone(&self.raft().metrics().borrow_watched().membership_config);
+        let voter_sets = members.membership().get_joint_config().iter();
+        let is_cut_off = self.is_cut_off(LEADER_SILENCE_MIN.max(2 * self.config().election_max));
+        Progress {
+            leader: leader.filter(|leader| !is_cut_off && (*leader != node || is_leader)),
+            term,
+            applied,
+            committed,
+            last_log: last_log.map_or((0, 0), |id| (id.committed_leader_id().term, id.index)),
+            voter_sets: voter_sets.map(|voters| voters.iter().copied().collect()).collect(),
+        }
     }
 
     /// Returns this replica's status.
@@ -401,6 +452,10 @@ impl<M: Machine> Group<M> {
 
     pub(crate) fn shared_state(&self) -> &SharedState {
         &self.inner.shared_state
+    }
+
+    pub(crate) fn log_size(&self) -> &LogSize {
+        &self.inner.log_size
     }
 
     pub(crate) fn channels(&self) -> &Channels {

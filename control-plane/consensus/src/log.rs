@@ -4,6 +4,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::RwLock;
@@ -12,7 +13,7 @@ use rocksdb::{Range, WriteBatch};
 use crate::Error;
 use crate::config::APPEND_BYTES_MAX;
 use crate::gaps::first_gap;
-use crate::log_size::{LogSize, Segment};
+use crate::log_size::LogSize;
 use crate::reader::{upper_bound, walk};
 use crate::store::{GroupStore, state_meta};
 use crate::types::{Entry, LogId, TypeConfig, Vote, decode, encode, io_error};
@@ -36,11 +37,11 @@ const ESTIMATE_SEGMENTS: u64 = 64;
 impl LogStore {
     pub(crate) fn open(store: Arc<GroupStore>) -> Result<Self, Error> {
         let vote = Arc::new(RwLock::new(store.meta(VOTE)?));
-        let mut log = Self { store, vote, log_size: Arc::new(LogSize::new([])) };
+        let log = Self { store, vote, log_size: Arc::default() };
         if let Some(reason) = log.find_damage()? {
             return Err(log.store.shared.database.damaged(reason));
         }
-        log.log_size = Arc::new(LogSize::new(log.estimate_size()?));
+        log.estimate_size()?;
         Ok(log)
     }
 
@@ -51,16 +52,21 @@ impl LogStore {
 
     /// Estimates the size of the existing log from RocksDB's index, without reading entries. Unflushed
     /// entries are not counted.
-    fn estimate_size(&self) -> io::Result<Vec<Segment>> {
-        let Some(last) = self.last()? else { return Ok(Vec::new()) };
-        let first = self.store.meta::<LogId>(PURGED)?.map_or(0, |id| id.index + 1);
+    fn estimate_size(&self) -> io::Result<()> {
+        if let Some(purged) = self.store.meta::<LogId>(PURGED)? {
+            self.log_size.purge(purged.index);
+        }
+        let first = self.log_size.first_retained();
+        let Some(last) = self.last()?.filter(|last| last.index >= first) else { return Ok(()) };
         let width = (last.index - first) / ESTIMATE_SEGMENTS + 1;
         let bounds: Vec<_> = (0..=ESTIMATE_SEGMENTS).map(|part| first + part * width).collect();
         let keys: Vec<_> = bounds.iter().copied().map(key).collect();
         let ranges: Vec<_> = keys.windows(2).map(|pair| Range::new(&pair[0], &pair[1])).collect();
         let sizes = self.store.db().get_approximate_sizes_cf(&self.store.log_family()?, &ranges);
-        let segments = bounds.into_iter().zip(sizes).map(|(first, bytes)| Segment { first, bytes });
-        Ok(segments.filter(|segment| segment.first <= last.index).collect())
+        for (first, bytes) in bounds.into_iter().zip(sizes).filter(|(first, _)| *first <= last.index) {
+            self.log_size.append(first, bytes);
+        }
+        Ok(())
     }
 
     /// Checks that the log has no gaps and that the state reaches its first entry, and describes any problem.
@@ -100,7 +106,7 @@ impl LogStore {
         for entry in entries {
             let row = encode(&entry)?;
             batch.put_cf(&family, key(entry.log_id.index), &row);
-            sizes.push((entry.log_id.index, row.len()));
+            sizes.push((entry.log_id.index, row.len() as u64));
         }
         self.write(batch)?;
         sizes.into_iter().for_each(|(index, bytes)| self.log_size.append(index, bytes));
@@ -118,7 +124,9 @@ impl LogStore {
             return Ok(entries);
         }
         let mut bytes = 0;
-        let rows = self.store.db().raw_iterator_cf_opt(&family, upper_bound(&key(to)));
+        let mut options = upper_bound(&key(to));
+        options.fill_cache(false);
+        let rows = self.store.db().raw_iterator_cf_opt(&family, options);
         walk(rows, &key(from), |_, value| {
             bytes += value.len();
             if entries.is_empty() || bytes <= bytes_max {
@@ -127,6 +135,24 @@ impl LogStore {
             Ok(bytes < bytes_max)
         })?;
         Ok(entries)
+    }
+
+    /// Returns the entries `from..to`, holding only one bounded read in memory at a time.
+    pub(crate) fn entries(&self, mut from: u64, to: u64) -> impl Iterator<Item = io::Result<Entry>> + use<> {
+        let log = self.clone();
+        let mut unread = Vec::new().into_iter();
+        std::iter::from_fn(move || {
+            if unread.as_slice().is_empty() && from < to {
+                let read = log.read(from, to, APPEND_BYTES_MAX);
+                from =
+                    read.as_ref().ok().and_then(|read| read.last()).map_or(to, |last| last.log_id.index + 1);
+                match read {
+                    Ok(read) => unread = read.into_iter(),
+                    Err(error) => return Some(Err(error)),
+                }
+            }
+            unread.next().map(Ok)
+        })
     }
 
     /// Writes a batch, which becomes durable with the next flush.
@@ -145,17 +171,17 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let from = match range.start_bound() {
-            Bound::Included(index) => *index,
-            Bound::Excluded(index) => index + 1,
-            Bound::Unbounded => 0,
-        };
-        let to = match range.end_bound() {
-            Bound::Included(index) => index + 1,
-            Bound::Excluded(index) => *index,
-            Bound::Unbounded => u64::MAX,
-        };
+        let (from, to) = bounds(&range);
         if from >= to { Ok(Vec::new()) } else { self.read(from, to, usize::MAX) }
+    }
+
+    /// openraft applies all newly committed entries from one such stream, which can span the whole log.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let (from, to) = bounds(&range);
+        stream::iter(self.entries(from, to))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -228,14 +254,36 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         tokio::task::spawn_blocking(move || store.flush_state(log_id.index))
             .await
             .map_err(io::Error::other)??;
-        let from = self.store.meta::<LogId>(PURGED)?.map_or(0, |id| id.index + 1);
         let mut batch = WriteBatch::default();
         batch.put_cf(&self.store.meta_family()?, PURGED, encode(&log_id)?);
-        self.remove(&mut batch, from, log_id.index + 1)?;
+        // Start at 0, because deleting files may delete the tombstones of earlier purges.
+        self.remove(&mut batch, 0, log_id.index + 1)?;
         self.write(batch)?;
         self.log_size.purge(log_id.index);
+        // openraft sends no heartbeats until this method returns, so it does not wait for the disk.
+        let store = Arc::clone(&self.store);
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = store.delete_log_files(log_id.index) {
+                store.shared.database.report(format!("purged log files cannot be deleted: {error}"));
+            }
+        });
         Ok(())
     }
+}
+
+/// Converts `range` to a half-open range.
+fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let from = match range.start_bound() {
+        Bound::Included(index) => *index,
+        Bound::Excluded(index) => index + 1,
+        Bound::Unbounded => 0,
+    };
+    let to = match range.end_bound() {
+        Bound::Included(index) => index + 1,
+        Bound::Excluded(index) => *index,
+        Bound::Unbounded => u64::MAX,
+    };
+    (from, to)
 }
 
 fn key(index: u64) -> [u8; 8] {

@@ -3,125 +3,161 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 /// Entries are accounted in segments of this size. Results are accurate to one segment, or one entry if that
 /// is larger.
 const SEGMENT_BYTES: u64 = 64 * 1024;
 
 /// The size of a log, by index. Deleted entries are counted until their whole segment is deleted.
+#[derive(Default)]
 pub(crate) struct LogSize {
-    /// Total bytes ever appended. Watchers are notified once per segment.
-    appended: watch::Sender<u64>,
-    /// The segments that have not been purged, in log order.
-    segments: Mutex<VecDeque<Segment>>,
-    /// Entries before this index are about to be purged.
-    purge_before: AtomicU64,
+    tally: Mutex<Tally>,
+    /// Notified when the growth reaches the awaited amount.
+    grown: Notify,
+    /// Entries before this index are purged, or about to be.
+    first_retained: AtomicU64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Segment {
-    /// Index of the segment's first entry. The segment extends to the next one.
-    pub(crate) first: u64,
+/// An amount of log. It is reached when either of its parts is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Amount {
     pub(crate) bytes: u64,
+    pub(crate) entries: u64,
+}
+
+#[derive(Default)]
+struct Tally {
+    /// The segments that have not been purged, in log order.
+    segments: VecDeque<Segment>,
+    /// The offset at which the last segment ends.
+    end: u64,
+    /// The amount appended since [`LogSize::reset_growth`].
+    growth: Amount,
+    awaited: Option<Amount>,
+}
+
+/// A run of entries that extends to the next segment.
+#[derive(Clone, Copy)]
+struct Segment {
+    /// Index of the first entry.
+    first: u64,
+    /// Total bytes of all earlier segments, including purged ones.
+    offset: u64,
+}
+
+impl Amount {
+    fn reaches(self, limit: Self) -> bool {
+        self.bytes >= limit.bytes || self.entries >= limit.entries
+    }
 }
 
 impl LogSize {
-    pub(crate) fn new(found: impl IntoIterator<Item = Segment>) -> Self {
-        let segments: VecDeque<_> = found.into_iter().collect();
-        let appended = watch::Sender::new(segments.iter().map(|segment| segment.bytes).sum());
-        Self { appended, segments: Mutex::new(segments), purge_before: AtomicU64::new(0) }
+    /// Records an entry, or a run of entries that starts at `index`.
+    pub(crate) fn append(&self, index: u64, bytes: u64) {
+        let mut tally = self.tally.lock();
+        let offset = tally.end;
+        tally.end += bytes;
+        if tally.segments.back().is_none_or(|last| tally.end - last.offset > SEGMENT_BYTES) {
+            tally.segments.push_back(Segment { first: index, offset });
+        }
+        tally.growth.bytes += bytes;
+        tally.growth.entries += 1;
+        let growth = tally.growth;
+        if tally.awaited.take_if(|awaited| growth.reaches(*awaited)).is_some() {
+            self.grown.notify_one();
+        }
     }
 
-    pub(crate) fn append(&self, index: u64, bytes: usize) {
-        let bytes = bytes as u64;
-        let starts_segment = {
-            let mut segments = self.segments.lock();
-            let open = segments.back_mut().filter(|segment| segment.bytes + bytes <= SEGMENT_BYTES);
-            let starts_segment = open.is_none();
-            match open {
-                Some(segment) => segment.bytes += bytes,
-                None => segments.push_back(Segment { first: index, bytes }),
+    /// Waits until the log has grown by `amount` since [`LogSize::reset_growth`]. Only one task may wait.
+    pub(crate) async fn wait_for_growth(&self, amount: Amount) {
+        loop {
+            {
+                let mut tally = self.tally.lock();
+                if tally.growth.reaches(amount) {
+                    return;
+                }
+                tally.awaited = Some(amount);
             }
-            starts_segment
-        };
-        self.appended.send_if_modified(|all| {
-            *all += bytes;
-            starts_segment
-        });
+            self.grown.notified().await;
+        }
+    }
+
+    pub(crate) fn reset_growth(&self) {
+        self.tally.lock().growth = Amount::default();
     }
 
     /// Records that the entries from `index` onwards were deleted.
     pub(crate) fn truncate(&self, index: u64) {
-        let mut segments = self.segments.lock();
-        while segments.pop_back_if(|segment| segment.first >= index).is_some() {}
+        let mut tally = self.tally.lock();
+        while let Some(segment) = tally.segments.pop_back_if(|segment| segment.first >= index) {
+            tally.end = segment.offset;
+        }
     }
 
     /// Records that the entries up to and including `index` were deleted.
     pub(crate) fn purge(&self, index: u64) {
-        let mut segments = self.segments.lock();
-        while segments.get(1).is_some_and(|next| next.first <= index + 1) {
-            segments.pop_front();
+        self.mark_for_purge(index);
+        let mut tally = self.tally.lock();
+        while tally.segments.get(1).is_some_and(|next| next.first <= index + 1) {
+            tally.segments.pop_front();
         }
     }
 
     /// Returns the current size of the log in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.segments.lock().iter().map(|segment| segment.bytes).sum()
+        self.bytes_from(0)
     }
 
-    /// Returns a watch of the total bytes ever appended.
-    pub(crate) fn appended(&self) -> watch::Receiver<u64> {
-        self.appended.subscribe()
+    /// Returns the size of the entries from `index` onwards in bytes.
+    pub(crate) fn bytes_from(&self, index: u64) -> u64 {
+        let tally = self.tally.lock();
+        let at = tally.segments.partition_point(|segment| segment.first <= index).saturating_sub(1);
+        tally.segments.get(at).map_or(0, |segment| tally.end - segment.offset)
     }
 
     /// Marks the entries up to and including `index` as about to be purged, so that they are no longer sent
     /// to replicas.
     pub(crate) fn mark_for_purge(&self, index: u64) {
-        self.purge_before.fetch_max(index + 1, Ordering::Relaxed);
+        self.first_retained.fetch_max(index + 1, Ordering::Relaxed);
     }
 
-    /// Returns whether the entry at `index` is about to be purged.
-    pub(crate) fn is_marked_for_purge(&self, index: u64) -> bool {
-        index < self.purge_before.load(Ordering::Relaxed)
+    /// Returns the first index that is neither purged nor about to be.
+    pub(crate) fn first_retained(&self) -> u64 {
+        self.first_retained.load(Ordering::Relaxed)
     }
 
     /// Returns the last index before the newest `bytes_max` bytes of the log.
     pub(crate) fn last_before(&self, bytes_max: u64) -> Option<u64> {
-        let segments = self.segments.lock();
-        let mut bytes = 0;
-        let kept = segments.iter().rev().take_while(|segment| {
-            bytes += segment.bytes;
-            bytes <= bytes_max
-        });
+        let tally = self.tally.lock();
+        let older = tally.segments.partition_point(|segment| tally.end - segment.offset > bytes_max);
         // Always keep the newest segment, however large it is.
-        let kept = kept.count().max(1);
-        let oldest =
-            segments.len().checked_sub(kept).filter(|gone| *gone > 0).and_then(|gone| segments.get(gone));
-        oldest.map(|segment| segment.first.saturating_sub(1))
+        let older = older.min(tally.segments.len().saturating_sub(1));
+        tally.segments.get(older).filter(|_| older > 0).map(|segment| segment.first.saturating_sub(1))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     #[test]
     fn bytes_are_found_by_index() {
-        let log_size = LogSize::new([Segment { first: 5, bytes: 300_000 }]);
+        let log_size = LogSize::default();
+        log_size.append(5, 300_000);
         assert_eq!((log_size.bytes(), log_size.last_before(0)), (300_000, None));
-        let mut appended = log_size.appended();
         for index in 10..110 {
             log_size.append(index, 10_000);
         }
-        assert!(appended.has_changed().is_ok_and(|changed| changed));
-        assert_eq!(*appended.borrow_and_update(), 1_300_000);
         // Each segment holds six entries, so the newest starts at 106.
         assert_eq!(log_size.last_before(0), Some(105));
         assert_eq!(log_size.last_before(99_999), Some(105));
         assert_eq!(log_size.last_before(100_000), Some(99));
         assert_eq!(log_size.last_before(1_000_000), Some(9));
         assert_eq!(log_size.last_before(2_000_000), None);
+        assert_eq!([9, 10, 105].map(|index| log_size.bytes_from(index)), [1_300_000, 1_000_000, 100_000]);
         log_size.purge(99);
         assert_eq!((log_size.bytes(), log_size.last_before(100_000)), (100_000, None));
         log_size.purge(102);
@@ -130,5 +166,19 @@ mod tests {
         assert_eq!(log_size.bytes(), 60_000);
         log_size.truncate(0);
         assert_eq!((log_size.bytes(), log_size.last_before(0)), (0, None));
+    }
+
+    #[test]
+    fn growth_is_awaited_in_bytes_and_in_entries() {
+        let log_size = LogSize::default();
+        for (first, sizes) in [(0, &[99, 1][..]), (2, &[1, 1, 1])] {
+            let mut grown = Box::pin(log_size.wait_for_growth(Amount { bytes: 100, entries: 3 }));
+            for (index, bytes) in (first..).zip(sizes) {
+                assert_eq!(grown.as_mut().now_or_never(), None);
+                log_size.append(index, *bytes);
+            }
+            assert_eq!(grown.now_or_never(), Some(()));
+            log_size.reset_growth();
+        }
     }
 }

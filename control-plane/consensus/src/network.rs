@@ -2,6 +2,7 @@
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,14 +16,21 @@ use openraft::{BasicNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetwor
 use revoq_proto::v1::raft_call::Kind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Code;
+use tracing::{info, warn};
 
 use crate::channels::{CallError, Channels, Lane};
-use crate::config::APPEND_TIMEOUT;
+use crate::config::{APPEND_RATE_MIN, APPEND_TIMEOUT};
 use crate::log_size::LogSize;
-use crate::snapshot::{self, Snapshot, SnapshotData};
+use crate::snapshot::{self, Snapshot, SnapshotData, Transfers};
 use crate::store::GroupStore;
 use crate::types::{TypeConfig, Vote, decode, encode};
+
+/// The delay before another snapshot is sent to a replica that had no space for the last one.
+const REFUSAL_DELAY: Duration = Duration::from_secs(10);
 
 /// Creates the per-peer clients for openraft.
 pub(crate) struct Network {
@@ -30,6 +38,7 @@ pub(crate) struct Network {
     pub(crate) channels: Arc<Channels>,
     pub(crate) store: Arc<GroupStore>,
     pub(crate) log_size: Arc<LogSize>,
+    pub(crate) transfers: Arc<Transfers>,
 }
 
 impl Network {
@@ -42,6 +51,7 @@ impl Network {
             channels: Arc::clone(&self.channels),
             store: Arc::clone(&self.store),
             log_size: Arc::clone(&self.log_size),
+            transfers: Arc::clone(&self.transfers),
         }
     }
 }
@@ -71,6 +81,7 @@ pub(crate) struct Peer {
     channels: Arc<Channels>,
     store: Arc<GroupStore>,
     log_size: Arc<LogSize>,
+    transfers: Arc<Transfers>,
 }
 
 impl Peer {
@@ -82,6 +93,7 @@ impl Peer {
         timeout: Duration,
     ) -> Result<Resp, RPCError<TypeConfig>> {
         let payload = encode(request).map_err(|e| NetworkError::new(&e))?;
+        let timeout = timeout + Duration::from_millis(payload.len() as u64 * 1000 / APPEND_RATE_MIN);
         let response =
             self.channels.call(&self.address, self.target, self.lane, kind, payload, timeout).await;
         response.map_err(|e| self.rpc_error(&e, action)).and_then(|bytes| parse(&bytes))
@@ -98,21 +110,52 @@ impl Peer {
         }
     }
 
+    /// Sends a snapshot, and sets `has_progressed` whenever the connection takes a chunk.
     async fn send(
         &self,
         vote: Vote,
         snapshot: Snapshot,
+        has_progressed: Arc<AtomicBool>,
     ) -> Result<SnapshotResponse<TypeConfig>, RPCError<TypeConfig>> {
         let probed = self.channels.probe(&self.address, self.target, APPEND_TIMEOUT).await;
         probed.map_err(|e| self.rpc_error(&e, RPCTypes::InstallSnapshot))?;
         let header = encode(&(self.target, vote, &snapshot.meta)).map_err(|e| NetworkError::new(&e))?;
         let mut client =
             self.channels.client(&self.address, self.lane).map_err(|e| Unreachable::<TypeConfig>::new(&e))?;
-        let chunks =
-            snapshot::stream(Arc::clone(&self.store), self.channels.group, header, snapshot.snapshot);
-        match client.snapshot(ReceiverStream::new(chunks)).await {
-            Ok(reply) => parse(&reply.into_inner().payload),
-            Err(status) => Err(Unreachable::new(&CallError::from(status)).into()),
+        let (group, replica) = (self.channels.group, self.target);
+        let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        info!(group, replica, index, "sending a snapshot");
+        let outgoing = self.transfers.start(replica, index);
+        let transfers = Arc::clone(&self.transfers);
+        let chunks = snapshot::stream(Arc::clone(&self.store), group, header, snapshot.snapshot);
+        let chunks = ReceiverStream::new(chunks).map(move |chunk| {
+            transfers.count(|counts| counts.sent_bytes += chunk.data.len() as u64);
+            has_progressed.store(true, Ordering::Relaxed);
+            chunk
+        });
+        match client.snapshot(chunks).await {
+            Ok(reply) => {
+                outgoing.complete();
+                parse(&reply.into_inner().payload)
+            }
+            Err(status) => {
+                drop(outgoing);
+                warn!(group, replica, "a snapshot transfer failed and will be retried: {}", status.message());
+                if status.code() == Code::ResourceExhausted {
+                    sleep(REFUSAL_DELAY).await;
+                }
+                Err(Unreachable::new(&CallError::from(status)).into())
+            }
+        }
+    }
+}
+
+/// Returns once `has_progressed` has stayed unset for `timeout`.
+async fn stalled(has_progressed: &AtomicBool, timeout: Duration) {
+    loop {
+        sleep(timeout).await;
+        if !has_progressed.swap(false, Ordering::Relaxed) {
+            return;
         }
     }
 }
@@ -125,8 +168,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        if rpc.entries.first().is_some_and(|first| self.log_size.is_marked_for_purge(first.log_id.index)) {
-            let reason = "the entries that it lacks are about to go: it gets the state";
+        if rpc.entries.first().is_some_and(|first| first.log_id.index < self.log_size.first_retained()) {
+            let reason = "the entries are about to be purged, so the replica needs a snapshot";
             return Err(NetworkError::new(&io::Error::other(reason)).into());
         }
         let timeout = option.hard_ttl().max(APPEND_TIMEOUT);
@@ -156,12 +199,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let timeout = option.hard_ttl();
+        let (timeout, has_progressed) = (option.hard_ttl(), Arc::new(AtomicBool::new(false)));
         tokio::select! {
-            sent = tokio::time::timeout(timeout, self.send(vote, snapshot)) => match sent {
-                Ok(result) => Ok(result?),
-                Err(_) => Err(self.rpc_error(&CallError::Timeout(timeout), RPCTypes::InstallSnapshot).into()),
-            },
+            sent = self.send(vote, snapshot, Arc::clone(&has_progressed)) => Ok(sent?),
+            () = stalled(&has_progressed, timeout) => {
+                Err(self.rpc_error(&CallError::Timeout(timeout), RPCTypes::InstallSnapshot).into())
+            }
             closed = cancel => Err(closed.into()),
         }
     }

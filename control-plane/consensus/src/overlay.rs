@@ -1,33 +1,73 @@
-//! A reader that sees the pending batch on top of the stored rows.
-use revoq_rows::{Pending, ReadError, Reader, Rows};
+//! The reader that a machine sees while it applies a batch.
+use std::cell::RefCell;
+use std::collections::HashMap;
+
+use revoq_rows::{Pending, ReadError, Reader, Rows, Write};
 
 use crate::reader::{get_row, scan_rows};
 use crate::store::GroupStore;
 
+/// The size in bytes from which the size of a value is recorded.
+const LARGE_VALUE_BYTES: usize = 256;
+
 /// Overlays pending writes on the stored rows.
 pub(crate) struct Overlay<'a> {
     pub(crate) pending: &'a Pending,
-    pub(crate) store: &'a GroupStore,
+    pub(crate) stored: StoredRows<'a>,
 }
 
 impl Reader for Overlay<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.pending.get(key, self.store)
+        self.pending.get(key, &self.stored)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        self.pending.scan(from, to, limit, self.store)
+        self.pending.scan(from, to, limit, &self.stored)
     }
 }
 
-/// Reads the stored rows, without pending writes.
-impl Reader for GroupStore {
+/// Reads the stored rows, without pending writes, and records their sizes.
+pub(crate) struct StoredRows<'a> {
+    pub(crate) store: &'a GroupStore,
+    pub(crate) sizes: RefCell<&'a mut ValueSizes>,
+}
+
+impl Reader for StoredRows<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.with_state(|db, family| get_row(db, family, key)).map_err(read_error)
+        let value = self.store.with_state(|db, family| get_row(db, family, key)).map_err(read_error)?;
+        Ok(value.inspect(|value| self.sizes.borrow_mut().record(key, value)))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Rows, ReadError> {
-        self.with_state(|db, family| scan_rows(db, family, from, to, limit)).map_err(read_error)
+        let rows = self.store.with_state(|db, family| scan_rows(db, family, from, to, limit));
+        let rows = rows.map_err(read_error)?;
+        for (key, value) in &rows {
+            self.sizes.borrow_mut().record(key, value);
+        }
+        Ok(rows)
+    }
+}
+
+/// The sizes of the large stored values that a batch has read. Machines read a row before they replace or
+/// delete it, so this tells how much space a write frees without another read.
+#[derive(Default)]
+pub(crate) struct ValueSizes(HashMap<Vec<u8>, usize>);
+
+impl ValueSizes {
+    fn record(&mut self, key: &[u8], value: &[u8]) {
+        if value.len() >= LARGE_VALUE_BYTES {
+            self.0.insert(key.to_vec(), value.len());
+        }
+    }
+
+    /// Estimates the bytes of stored rows that `write` makes obsolete.
+    pub(crate) fn freed_by(&self, write: &Write) -> usize {
+        match write {
+            Write::Put(key, _) => self.0.get(key).copied().unwrap_or(0),
+            Write::Delete(key) | Write::DeleteOnce(key) => {
+                key.len() + self.0.get(key).copied().unwrap_or(LARGE_VALUE_BYTES / 2)
+            }
+        }
     }
 }
 

@@ -82,12 +82,17 @@ impl StateReader {
     /// # Errors
     /// Fails if `visit` fails or the store cannot be read.
     pub fn each_row(&self, mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>) -> io::Result<()> {
-        self.each(&[ROW], &[ROW + 1], |key, value| visit(&key[1..], value))
+        self.each_uncached(&[ROW], &[ROW + 1], |key, value| visit(&key[1..], value))
     }
 
-    /// Like [`StateReader::each_row`], but with raw keys and including change rows and metadata.
-    pub(crate) fn each_raw(&self, visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>) -> io::Result<()> {
-        self.each(&[], &[u8::MAX], visit)
+    /// Like [`StateReader::each_row`], but with raw keys starting at `from`, and including change rows and
+    /// metadata.
+    pub(crate) fn each_raw(
+        &self,
+        from: &[u8],
+        visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        self.each_uncached(from, &[u8::MAX], visit)
     }
 
     fn raw(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
@@ -102,9 +107,29 @@ impl StateReader {
         to: &[u8],
         visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
     ) -> io::Result<()> {
+        self.each_with(upper_bound(to), from, visit)
+    }
+
+    /// Like [`StateReader::each`], for a bulk read that must not evict the working set from the cache.
+    fn each_uncached(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let mut options = upper_bound(to);
+        options.fill_cache(false);
+        self.each_with(options, from, visit)
+    }
+
+    fn each_with(
+        &self,
+        options: ReadOptions,
+        from: &[u8],
+        visit: impl FnMut(&[u8], &[u8]) -> io::Result<bool>,
+    ) -> io::Result<()> {
         self.snapshot.with_dependent(|_, pinned| {
-            let rows = pinned.snapshot.raw_iterator_cf_opt(&pinned.family, upper_bound(to));
-            walk(rows, from, visit)
+            walk(pinned.snapshot.raw_iterator_cf_opt(&pinned.family, options), from, visit)
         })
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use revoq_proto::v1::raft_call::Kind;
 use revoq_proto::v1::raft_server::{Raft, RaftServer};
 use revoq_proto::v1::{RaftCall, RaftReply, RaftSnapshotChunk};
@@ -18,7 +18,7 @@ use crate::forward::MembershipChange;
 use crate::group::Group;
 use crate::machine::Machine;
 use crate::snapshot::{Snapshot, SnapshotData, receive};
-use crate::types::{SnapshotMeta, Vote, decode, encode};
+use crate::types::{SnapshotMeta, TypeConfig, Vote, decode, encode};
 use crate::{Error, Features};
 
 /// A group with its machine type erased, for [`service`].
@@ -111,11 +111,9 @@ impl<M: Machine> Endpoint for Group<M> {
         let raft = self.raft();
         let reply = match kind {
             Kind::Append => {
-                let response = raft.append_entries(decode_request(&payload)?).await.map_err(stopped)?;
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                    *self.inner.last_append.lock() = Instant::now();
-                }
-                encode(&response)
+                let request = decode_request(&payload)?;
+                drop(payload);
+                encode(&self.append(request).await?)
             }
             Kind::Vote => encode(&raft.vote(decode_request(&payload)?).await.map_err(stopped)?),
             Kind::PreVote => encode(&raft.pre_vote(decode_request(&payload)?).await.map_err(stopped)?),
@@ -142,16 +140,47 @@ impl<M: Machine> Endpoint for Group<M> {
     async fn snapshot(&self, header: &[u8], chunks: Streaming<RaftSnapshotChunk>) -> Result<Bytes, Status> {
         let (node, vote, meta): (u64, Vote, SnapshotMeta) = decode_request(header)?;
         self.check_target(node)?;
-        let chunks = chunks.map(|chunk| chunk.map_err(io::Error::other));
-        let shared = &self.shared_state().store.shared;
-        let files = receive(shared, chunks).await;
-        if let Some(error) = files.as_ref().err().filter(|error| is_local(error)) {
-            shared.database.report(format!("a snapshot cannot be kept: {error}"));
-        }
-        let files = files.map_err(internal)?;
+        let chunks = chunks.map(|chunk| {
+            let chunk = chunk.map_err(io::Error::other)?;
+            self.transfers().count(|counts| counts.received_bytes += chunk.data.len() as u64);
+            Ok::<_, io::Error>(chunk)
+        });
+        let files = receive(&self.shared_state().store.shared, chunks).await;
+        let files = files.map_err(|error| self.snapshot_failed(error))?;
+        self.transfers().count(|counts| counts.received += 1);
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Files(files) };
         let response = self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         encode(&response).map(Bytes::from).map_err(internal)
+    }
+}
+
+impl<M: Machine> Group<M> {
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
+        if !request.entries.is_empty() && !self.wait_for_log_space().await {
+            return Err(Status::unavailable("this replica is still applying earlier entries"));
+        }
+        let response = self.raft().append_entries(request).await.map_err(stopped)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            *self.inner.last_append.lock() = Instant::now();
+        }
+        Ok(response)
+    }
+
+    /// Records why a snapshot was not received, and returns the status for the sender.
+    fn snapshot_failed(&self, error: io::Error) -> Status {
+        if error.kind() == io::ErrorKind::QuotaExceeded {
+            self.transfers().count(|counts| counts.refused += 1);
+            tracing::error!(group = self.config().group, "refused a snapshot: {error}");
+            return Status::resource_exhausted(error.to_string());
+        }
+        self.transfers().count(|counts| counts.failed += 1);
+        if is_local(&error) {
+            self.shared_state().store.shared.database.report(format!("a snapshot cannot be stored: {error}"));
+        }
+        internal(error)
     }
 }
 

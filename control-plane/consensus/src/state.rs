@@ -1,23 +1,27 @@
 //! openraft's state machine interface, implemented on RocksDB. Entries are applied in batches.
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt as _};
-use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
+use futures_util::{Stream, TryStreamExt as _, stream};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftLogStorage as _, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use revoq_rows::{Pending, Write};
 use rocksdb::WriteBatch;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 
 use crate::config::BATCH_BYTES_MAX;
 use crate::digest::{self, Digest, RecentDigests};
+use crate::log::LogStore;
 use crate::machine::Machine;
-use crate::overlay::Overlay;
+use crate::overlay::{Overlay, StoredRows, ValueSizes};
 use crate::reader::StateReader;
-use crate::snapshot::{Builder, Snapshot, SnapshotData};
+use crate::snapshot::{Builder, Snapshot, SnapshotData, Transfers};
 use crate::store::{
     GroupStore, StateMeta, change_key, membership, put_membership, put_state_meta, row_key, state_meta,
     without_wal,
@@ -26,10 +30,16 @@ use crate::types::{Blob, Entry, LogId, Membership, SnapshotMeta, TypeConfig, io_
 
 /// Up to this many change rows are deleted individually, because range deletions slow down readers.
 const POINT_DELETES_MAX: u64 = 4096;
+/// Work on more bytes than this takes long enough to delay heartbeats.
+const HEAVY_BYTES: usize = 2 * 1024 * 1024;
+/// The store is checked for congestion each time this many bytes have been applied.
+const CONGESTION_CHECK_BYTES: usize = 256 * 1024;
+const CONGESTION_POLL: Duration = Duration::from_millis(5);
 
 /// The data that the state machine shares with its group.
 pub(crate) struct SharedState {
     pub(crate) store: Arc<GroupStore>,
+    pub(crate) transfers: Arc<Transfers>,
     changes_kept: u64,
     applied: watch::Sender<u64>,
     state_meta: Mutex<StateMeta>,
@@ -37,6 +47,8 @@ pub(crate) struct SharedState {
     /// False while startup replays entries that were applied before. Their effects are reported through
     /// `restored`, not `publish`.
     live: AtomicBool,
+    /// See [`SharedState::freed_bytes`].
+    freed: AtomicU64,
 }
 
 impl SharedState {
@@ -50,7 +62,27 @@ impl SharedState {
             recent.restart(at.index(), at.digest);
         }
         let (state_meta, recent) = (Mutex::new(at), Mutex::new(recent));
-        Ok(Arc::new(Self { store, changes_kept, applied, state_meta, recent, live }))
+        // Any part of an existing state may be garbage.
+        let freed = AtomicU64::new(store.state_file_bytes()?);
+        Ok(Arc::new(Self {
+            store,
+            transfers: Arc::default(),
+            changes_kept,
+            applied,
+            state_meta,
+            recent,
+            live,
+            freed,
+        }))
+    }
+
+    /// Estimates the bytes of rows that were deleted or replaced since [`SharedState::reset_freed_bytes`].
+    pub(crate) fn freed_bytes(&self) -> u64 {
+        self.freed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn reset_freed_bytes(&self) {
+        self.freed.store(0, Ordering::Relaxed);
     }
 
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
@@ -101,11 +133,14 @@ pub(crate) struct StateMachine<M: Machine> {
     machine: Arc<M>,
     state_meta: StateMeta,
     membership: Membership,
+    /// Bytes applied since the last check for congestion.
+    unchecked_bytes: usize,
 }
 
 /// The accumulated effects of the entries applied since the last write.
 struct ApplyBatch<E> {
     pending: Pending,
+    sizes: ValueSizes,
     changes: Vec<(u64, Vec<u8>)>,
     events: Vec<(u64, E)>,
     responses: Vec<(ApplyResponder<TypeConfig>, Bytes)>,
@@ -118,6 +153,7 @@ impl<E> Default for ApplyBatch<E> {
     fn default() -> Self {
         Self {
             pending: Pending::default(),
+            sizes: ValueSizes::default(),
             changes: Vec::new(),
             events: Vec::new(),
             responses: Vec::new(),
@@ -132,7 +168,16 @@ impl<M: Machine> StateMachine<M> {
     pub(crate) fn open(shared_state: Arc<SharedState>, machine: Arc<M>) -> io::Result<Self> {
         let state_meta = shared_state.store.with_state(state_meta)?;
         let membership = shared_state.store.with_state(membership)?;
-        Ok(Self { shared_state, machine, state_meta, membership })
+        Ok(Self { shared_state, machine, state_meta, membership, unchecked_bytes: 0 })
+    }
+
+    /// Applies the committed entries that the state lost in a crash. openraft would do this too, but it reads
+    /// 64 entries at a time, whatever their size.
+    pub(crate) async fn replay(&mut self, log: &mut LogStore) -> io::Result<()> {
+        let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
+        let committed = log.read_committed().await?;
+        let entries = log.entries(next(self.state_meta.applied), next(committed));
+        self.apply(stream::iter(entries.map(|entry| entry.map(|entry| (entry, None))))).await
     }
 
     fn meta(&self) -> SnapshotMeta {
@@ -143,7 +188,9 @@ impl<M: Machine> StateMachine<M> {
     fn apply_entry(&mut self, entry: Entry, work: &mut ApplyBatch<M::Event>) -> io::Result<Bytes> {
         let index = entry.log_id.index;
         let response = match entry.payload {
-            EntryPayload::Normal(command) => self.apply_command(index, &command, work)?,
+            EntryPayload::Normal(command) => {
+                blocking_if_heavy(command.0.len(), || self.apply_command(index, &command, work))?
+            }
             EntryPayload::Membership(members) => {
                 self.membership = Membership::new(Some(entry.log_id), members);
                 work.membership_changed = true;
@@ -166,17 +213,40 @@ impl<M: Machine> StateMachine<M> {
         command: &Blob,
         work: &mut ApplyBatch<M::Event>,
     ) -> io::Result<Bytes> {
-        let reader = Overlay { pending: &work.pending, store: &self.shared_state.store };
+        let stored = StoredRows { store: &self.shared_state.store, sizes: RefCell::new(&mut work.sizes) };
+        let reader = Overlay { pending: &work.pending, stored };
         let applied =
             self.machine.apply(&reader, index, &command.0).map_err(|e| io::Error::other(e.to_string()))?;
         self.state_meta.digest =
             digest::advance(&self.state_meta.digest, index, &applied.writes, applied.change.as_deref());
-        work.bytes +=
-            command.0.len() + applied.change.as_ref().map_or(0, Vec::len) + 64 * applied.writes.len();
+        let written = applied.writes.iter().map(|write| match write {
+            Write::Put(key, value) => key.len() + value.len(),
+            Write::Delete(key) | Write::DeleteOnce(key) => key.len(),
+        });
+        work.bytes += command.0.len() + applied.change.as_ref().map_or(0, Vec::len) + written.sum::<usize>();
         work.pending.extend(applied.writes);
         work.changes.extend(applied.change.map(|row| (index, row)));
         work.events.extend(applied.event.map(|event| (index, event)));
         Ok(applied.response.into())
+    }
+
+    /// Commits the batch, and then waits while the store is congested.
+    ///
+    /// A write stall in RocksDB would block log appends and therefore heartbeats. Waiting here only delays the
+    /// responses, which slows down the proposers.
+    async fn commit_and_pace(&mut self, work: &mut ApplyBatch<M::Event>) -> io::Result<()> {
+        self.unchecked_bytes += work.bytes;
+        blocking_if_heavy(work.bytes, || self.commit(work))?;
+        if self.unchecked_bytes >= CONGESTION_CHECK_BYTES {
+            self.unchecked_bytes = 0;
+            let store = &self.shared_state.store;
+            let fault = store.shared.database.fault();
+            while store.is_congested()? && fault.borrow().is_none() {
+                tokio::time::sleep(CONGESTION_POLL).await;
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 
     /// Writes the pending entries in one batch, then publishes their events and sends their responses.
@@ -185,7 +255,7 @@ impl<M: Machine> StateMachine<M> {
         let floor = self.state_meta.index().saturating_sub(self.shared_state.changes_kept);
         let pruned = self.state_meta.changes_floor..floor.max(self.state_meta.changes_floor);
         self.state_meta.changes_floor = pruned.end;
-        self.write(work.pending, &work.changes, pruned, work.membership_changed)?;
+        self.write(work.pending, &work.sizes, &work.changes, pruned, work.membership_changed)?;
         self.shared_state.advanced(self.state_meta.clone(), work.digests);
         if self.shared_state.live.load(Ordering::Acquire) {
             self.machine.publish(self.state_meta.index(), work.events);
@@ -199,19 +269,23 @@ impl<M: Machine> StateMachine<M> {
     fn write(
         &self,
         pending: Pending,
+        sizes: &ValueSizes,
         changes: &[(u64, Vec<u8>)],
         pruned: std::ops::Range<u64>,
         membership_changed: bool,
     ) -> io::Result<()> {
         self.shared_state.store.with_state(|db, family| {
             let mut batch = WriteBatch::default();
+            let mut freed = 0;
             for write in pending.into_writes() {
+                freed += sizes.freed_by(&write);
                 match write {
                     Write::Put(key, value) => batch.put_cf(family, row_key(&key), value),
                     Write::Delete(key) => batch.delete_cf(family, row_key(&key)),
                     Write::DeleteOnce(key) => batch.single_delete_cf(family, row_key(&key)),
                 }
             }
+            self.shared_state.freed.fetch_add(freed as u64, Ordering::Relaxed);
             for (index, change) in changes {
                 batch.put_cf(family, change_key(*index), change);
             }
@@ -226,6 +300,15 @@ impl<M: Machine> StateMachine<M> {
             put_state_meta(&mut batch, family, &self.state_meta)?;
             db.write_opt(batch, &without_wal()).map_err(io_error)
         })
+    }
+}
+
+/// Runs `work` on `bytes` of data. If that is a lot, another thread takes over this one's tasks meanwhile.
+fn blocking_if_heavy<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    if bytes > HEAVY_BYTES && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
     }
 }
 
@@ -248,11 +331,11 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
             work.responses.extend(responder.map(|responder| (responder, response)));
             has_pending = true;
             if work.bytes > BATCH_BYTES_MAX {
-                self.commit(&mut work)?;
+                self.commit_and_pace(&mut work).await?;
                 has_pending = false;
             }
         }
-        if has_pending { self.commit(&mut work) } else { Ok(()) }
+        if has_pending { self.commit_and_pace(&mut work).await } else { Ok(()) }
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {

@@ -28,7 +28,7 @@ impl<M: Machine> Group<M> {
         &self,
         command: Bytes,
     ) -> Result<impl Future<Output = Result<Proposed, Error>> + Send + use<M>, Error> {
-        check_size(&command)?;
+        check_size(&command, self.config().command_size_max)?;
         self.running()?;
         self.check_leader()?;
         let deadline = Instant::now() + PROPOSE_TIMEOUT;

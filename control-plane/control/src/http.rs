@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -12,9 +13,11 @@ use axum::serve::ListenerExt as _;
 use revoq_credentials::query;
 use revoq_proto::open_files::{self, Peer};
 use revoq_proto::pem;
+use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::counts::Limit;
@@ -26,6 +29,9 @@ use crate::plane::Plane;
 const PEM: (HeaderName, &str) = (header::CONTENT_TYPE, "application/x-pem-file");
 const METRICS: (HeaderName, &str) =
     (header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8");
+
+/// How long a scrape waits for the other replicas. After that, it returns the previous values of their gauges.
+const SURVEY_WAIT: Duration = Duration::from_millis(100);
 
 /// What the handlers need.
 #[derive(Clone)]
@@ -89,19 +95,46 @@ pub(crate) async fn serve_waiting(
     }))
 }
 
-async fn ready(State(pages): State<Pages>) -> Response {
-    match pages.health.unready().or_else(|| pages.health.withheld().map(Into::into)) {
+#[derive(Deserialize)]
+struct ReadyQuery {
+    ignore: Option<Ignored>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Ignored {
+    Messages,
+}
+
+async fn ready(State(pages): State<Pages>, Query(query): Query<ReadyQuery>) -> Response {
+    match pages.health.probe(matches!(query.ignore, Some(Ignored::Messages))) {
         None => "ready\n".into_response(),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response(),
     }
 }
 
+/// Updates the gauges that depend on the other replicas. Concurrent scrapes share one survey.
+async fn survey(pages: &Pages) {
+    let Ok(running) = Arc::clone(&pages.metrics.survey).try_lock_owned() else { return };
+    let (plane, metrics) = (Arc::clone(&pages.plane), Arc::clone(&pages.metrics));
+    pages.plane.spawn(async move {
+        match plane.survey().await {
+            Ok(survey) => metrics.gauges.record(&survey, plane.group.status().node),
+            Err(error) => tracing::debug!(%error, "cannot query the replicas"),
+        }
+        drop(running);
+    });
+    let _ = timeout(SURVEY_WAIT, pages.metrics.survey.lock()).await;
+}
+
 async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
+    survey(&pages).await;
     let status = pages.plane.group.status();
+    pages.metrics.storage.update(&pages.plane);
     let gauges = &pages.metrics.gauges;
     let count = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     gauges.leader.set(i64::from(status.leader == Some(status.node)));
-    gauges.ready.set(i64::from(pages.health.unready().is_none()));
+    gauges.ready.set(i64::from(pages.health.probe(false).is_none()));
     gauges.term.set(count(status.term));
     gauges.applied.set(count(status.applied));
     gauges.committed.set(count(status.committed));
@@ -113,6 +146,7 @@ async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
     let leads = messages.as_ref().is_some_and(|status| status.leader == Some(status.node));
     gauges.messages_leader.set(i64::from(leads));
     gauges.messages_applied.set(count(messages.map_or(0, |status| status.applied)));
+    pages.plane.counts().messages.measure_disk(&pages.plane.data.state());
     gauges.clock_skew.set(pages.plane.clock.skew() as f64 / 1_000.0);
     ([METRICS], pages.metrics.text())
 }

@@ -1,5 +1,6 @@
 //! What a replica counts, for Prometheus.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use parking_lot::Mutex;
@@ -11,6 +12,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::counts::Counts;
+use crate::storage_metrics::StorageMetrics;
+use crate::survey::{GroupSurvey, Survey};
 
 /// How a handshake ended.
 #[derive(Clone, Copy, Debug)]
@@ -46,8 +49,11 @@ pub(crate) struct Metrics {
     calls: Family<Method, Counter<u64, AtomicU64>>,
     refusals: Family<Code, Counter<u64, AtomicU64>>,
     pub(crate) certificates_issued: Counter<u64, AtomicU64>,
+    pub(crate) storage: StorageMetrics,
     pub(crate) counts: Counts,
     pub(crate) gauges: Gauges,
+    /// Held while a scrape queries the other replicas.
+    pub(crate) survey: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Read from the group when they are asked for.
@@ -62,9 +68,28 @@ pub(crate) struct Gauges {
     pub(crate) differing: Gauge<i64, AtomicI64>,
     pub(crate) watchers: Gauge<i64, AtomicI64>,
     pub(crate) usage_dropped: Gauge<i64, AtomicI64>,
+    lag: Gauge<i64, AtomicI64>,
+    safe_to_stop: Gauge<i64, AtomicI64>,
+    messages_lag: Gauge<i64, AtomicI64>,
+    messages_has_leader: Gauge<i64, AtomicI64>,
     pub(crate) messages_leader: Gauge<i64, AtomicI64>,
     pub(crate) messages_applied: Gauge<i64, AtomicI64>,
     pub(crate) clock_skew: Gauge<f64, AtomicU64>,
+}
+
+impl Gauges {
+    /// Sets the gauges that come from a survey. `node` is this replica.
+    pub(crate) fn record(&self, survey: &Survey, node: u64) {
+        let lag = |group: &GroupSurvey| {
+            let lag = group.replica(node).and_then(|own| group.lag(own)).unwrap_or(group.committed);
+            i64::try_from(lag).unwrap_or(i64::MAX)
+        };
+        self.lag.set(lag(&survey.credentials));
+        self.safe_to_stop.set(i64::from(survey.risks_of_stopping().is_empty()));
+        self.messages_lag.set(survey.messages.as_ref().map_or(0, lag));
+        self.messages_has_leader
+            .set(i64::from(survey.messages.as_ref().is_none_or(|log| log.leader.is_some())));
+    }
 }
 
 impl Metrics {
@@ -80,6 +105,7 @@ impl Metrics {
             "Certificates of devices signed here",
             certificates_issued.clone(),
         );
+        let storage = StorageMetrics::new(&mut registry);
         let counts = Counts::default();
         counts.register(&mut registry);
         let gauges = Gauges::default();
@@ -93,6 +119,10 @@ impl Metrics {
             ("differing_replicas", "Voters whose state differs from this replica's", &gauges.differing),
             ("watchers", "Brokers that this replica serves", &gauges.watchers),
             ("usage_dropped", "Reports of use that found no room since the start", &gauges.usage_dropped),
+            ("lag_entries", "Committed credential entries that are not applied here", &gauges.lag),
+            ("safe_to_stop", "1 if any one replica can stop without an outage", &gauges.safe_to_stop),
+            ("messages_lag_entries", "Committed message log entries not applied here", &gauges.messages_lag),
+            ("messages_has_leader", "0 if the message log has no leader", &gauges.messages_has_leader),
             ("messages_leader", "1 on the leader of the log of messages", &gauges.messages_leader),
             (
                 "messages_applied",
@@ -108,7 +138,17 @@ impl Metrics {
             gauges.clock_skew.clone(),
         );
         let registry = Mutex::new(registry);
-        Metrics { registry, handshakes, calls, refusals, certificates_issued, counts, gauges }
+        Metrics {
+            survey: Arc::default(),
+            registry,
+            handshakes,
+            calls,
+            refusals,
+            certificates_issued,
+            storage,
+            counts,
+            gauges,
+        }
     }
 
     pub(crate) fn handshake(&self, outcome: Handshake) {

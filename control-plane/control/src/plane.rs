@@ -28,6 +28,7 @@ use crate::kept_fences;
 use crate::lease::{Due, LeaseKeeper, duties};
 use crate::machine::{Credentials, Marks, decode_response};
 use crate::membership;
+use crate::memory::MemoryBudget;
 use crate::mesh;
 use crate::messages::{self, Messages};
 use crate::peer::{Liaison, Peers};
@@ -65,6 +66,7 @@ pub(crate) struct Basis {
     pub(crate) clock: ClusterClock,
     pub(crate) counts: Counts,
     pub(crate) feed: Feed,
+    pub(crate) memory: MemoryBudget,
 }
 
 /// The replicated groups of a replica, its watch streams and its part in the leases.
@@ -73,6 +75,8 @@ pub(crate) struct Plane {
     pub(crate) group: Group<Credentials>,
     /// The group "messages", where the cluster has it.
     pub(crate) messages: Arc<Messages>,
+    /// The shares of the memory limit.
+    pub(crate) memory: MemoryBudget,
     /// Recent events.
     pub(crate) feed: Arc<Feed>,
     /// The other replicas.
@@ -101,7 +105,7 @@ impl Plane {
     /// Starts the group and everything that stands on it. A replica with an empty store waits until it is made
     /// the first of a cluster or added to one.
     pub(crate) async fn start(basis: Basis) -> Result<Arc<Plane>, Error> {
-        let Basis { config, store, data, dial, seal, clock, counts, feed } = basis;
+        let Basis { config, store, data, dial, seal, clock, counts, feed, memory } = basis;
         let feed = Arc::new(feed);
         let to_messages = Arc::new(dial.to_host(messages::HOST));
         let dial: Arc<dyn Dial> = Arc::new(dial);
@@ -139,6 +143,7 @@ impl Plane {
         let plane = Arc::new(Plane {
             group,
             messages,
+            memory,
             feed,
             peers: Arc::new(Peers::new(dial)),
             leases,
@@ -192,11 +197,18 @@ impl Plane {
         self.group.fault().or_else(|| self.messages.fault())
     }
 
-    /// Whether a replica is a member of any group, as far as this one knows.
-    pub(crate) fn is_member(&self, node: u64) -> bool {
-        let messages = self.messages.group().map(|group| group.status().members);
-        let mut members = self.group.status().members.into_iter().chain(messages.unwrap_or_default());
-        members.any(|member| member.node == node)
+    /// Returns whether a replica is known to be a member of no group. Only the message log's leader can know that, because
+    /// any other replica may be far behind in that log.
+    pub(crate) fn has_left_every_group(&self, node: u64) -> bool {
+        let has_left =
+            |status: revoq_consensus::Status| status.members.iter().all(|member| member.node != node);
+        let has_left_messages = match self.messages.status() {
+            Some(status) => status.leader == Some(status.node) && has_left(status),
+            None => {
+                self.stale_read().is_ok_and(|reader| matches!(query::messages_founder(&reader), Ok(None)))
+            }
+        };
+        has_left_messages && has_left(self.group.status())
     }
 
     /// Waits until a group has stopped, and returns why.

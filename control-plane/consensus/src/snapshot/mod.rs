@@ -2,6 +2,7 @@
 //! needs it.
 mod receive;
 mod send;
+mod transfers;
 
 use std::io;
 use std::path::PathBuf;
@@ -16,6 +17,8 @@ use crate::types::{SnapshotMeta, TypeConfig};
 
 pub(crate) use receive::receive;
 pub(crate) use send::stream;
+pub use transfers::TransferCounts;
+pub(crate) use transfers::Transfers;
 
 pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -51,7 +54,7 @@ impl SnapshotData {
         };
         let dir = shared.scratch()?;
         let mut paths = Vec::new();
-        send::export(&reader, dir.path(), |path| {
+        send::export(&reader, &shared.tuning, dir.path(), |path| {
             paths.push(path);
             Ok(true)
         })?;

@@ -19,6 +19,8 @@ struct PartialFile {
 
 /// Receives the chunks that follow the header. File names from the peer only delimit files and are never used
 /// as paths.
+///
+/// Fails with [`io::ErrorKind::QuotaExceeded`] if the snapshot would use the reserve of the disk.
 pub(crate) async fn receive<S>(shared: &Shared, mut chunks: S) -> io::Result<SnapshotFiles>
 where
     S: Stream<Item = io::Result<RaftSnapshotChunk>> + Unpin,
@@ -47,12 +49,15 @@ where
                 PartialFile { name: chunk.file, file, hash: Sha256::new() }
             }
         };
+        check_space(shared, chunk.data.len())?;
         current.file.write_all(&chunk.data).await?;
         current.hash.update(&chunk.data);
         if chunk.sha256.is_empty() {
             open = Some(current);
         } else {
             current.file.flush().await?;
+            // Otherwise the installation would have to sync the whole state at once.
+            current.file.sync_data().await?;
             if current.hash.finalize().as_slice() != chunk.sha256 {
                 return Err(damaged("a file"));
             }
@@ -60,6 +65,25 @@ where
         }
     }
     Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot was cut off"))
+}
+
+/// Checks that writing `bytes` leaves the reserve free, and half as much again for the store's own work.
+fn check_space(shared: &Shared, bytes: usize) -> io::Result<()> {
+    if shared.tuning.budget.may_use_reserve {
+        return Ok(());
+    }
+    let disk = shared.disk()?;
+    let needed = disk.reserve() + disk.reserve() / 2;
+    if disk.available >= needed + bytes as u64 {
+        return Ok(());
+    }
+    let text = format!(
+        "the snapshot does not fit on this replica's disk of {} MiB, of which {} MiB must stay free: enlarge \
+         the disk, or replace the replica so that it starts without its old state",
+        disk.total >> 20,
+        needed >> 20
+    );
+    Err(io::Error::new(io::ErrorKind::QuotaExceeded, text))
 }
 
 fn damaged(what: &str) -> io::Error {

@@ -11,9 +11,9 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
 use super::SnapshotData;
-use crate::config::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILE_BYTES};
+use crate::config::SNAPSHOT_CHUNK_BYTES;
 use crate::reader::StateReader;
-use crate::store::{GroupStore, state_options};
+use crate::store::{GroupStore, Tuning};
 use crate::types::io_error;
 
 /// Maximum number of chunks queued for the network.
@@ -23,37 +23,36 @@ const QUEUED_CHUNKS_MAX: usize = 4;
 /// that returns false.
 pub(super) fn export(
     reader: &StateReader,
+    tuning: &Tuning,
     dir: &Path,
     mut finished: impl FnMut(PathBuf) -> io::Result<bool>,
 ) -> io::Result<()> {
-    let options = state_options();
-    let mut count = 0_u32;
-    let mut open: Option<(SstFileWriter<'_>, PathBuf, u64)> = None;
-    reader.each_raw(|key, value| {
-        if open.is_none() {
-            let path = dir.join(format!("{count:06}.sst"));
-            let writer = SstFileWriter::create(&options);
-            writer.open(&path).map_err(io_error)?;
-            open = Some((writer, path, 0));
-            count += 1;
+    let options = tuning.state_options();
+    let (mut next, mut count) = (Some(Vec::new()), 0_u32);
+    // Each file has its own iterator, because an iterator pins write buffers and obsolete files.
+    while let Some(from) = next.take() {
+        let path = dir.join(format!("{count:06}.sst"));
+        let mut writer = SstFileWriter::create(&options);
+        writer.open(&path).map_err(io_error)?;
+        let mut bytes = 0;
+        reader.each_raw(&from, |key, value| {
+            if bytes >= tuning.file_bytes() {
+                next = Some(key.to_vec());
+                return Ok(false);
+            }
+            bytes += (key.len() + value.len()) as u64;
+            writer.put(key, value).map_err(io_error).map(|()| true)
+        })?;
+        if bytes == 0 {
+            break;
         }
-        let Some((writer, _, bytes)) = open.as_mut() else { return Ok(true) };
-        writer.put(key, value).map_err(io_error)?;
-        *bytes += (key.len() + value.len()) as u64;
-        if *bytes < SNAPSHOT_FILE_BYTES {
-            return Ok(true);
+        writer.finish().map_err(io_error)?;
+        if !finished(path)? {
+            break;
         }
-        open.take().map_or(Ok(true), |file| finish(file, &mut finished))
-    })?;
-    open.take().map_or(Ok(()), |file| finish(file, &mut finished).map(drop))
-}
-
-fn finish(
-    (mut writer, path, _): (SstFileWriter<'_>, PathBuf, u64),
-    finished: &mut impl FnMut(PathBuf) -> io::Result<bool>,
-) -> io::Result<bool> {
-    writer.finish().map_err(io_error)?;
-    finished(path)
+        count += 1;
+    }
+    Ok(())
 }
 
 /// Streams a snapshot: the header, the files, and a final chunk with a hash of all file hashes. The final
@@ -92,7 +91,7 @@ fn send_chunks(
     }
     let dir = store.shared.scratch()?;
     let mut closed = false;
-    export(&reader, dir.path(), |path| {
+    export(&reader, &store.shared.tuning, dir.path(), |path| {
         match send_file(&path, group, &send)? {
             Some(hash) => overall.update(hash),
             None => closed = true,

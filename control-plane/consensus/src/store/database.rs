@@ -11,7 +11,7 @@ use rocksdb::{DEFAULT_COLUMN_FAMILY_NAME, MergeOperands, Options, WriteBatch, pr
 use tokio::sync::watch;
 
 use super::watermark::{Manifest, Watermark};
-use super::{DB_DIR, Db, Family};
+use super::{DB_DIR, Db, Disk, Family};
 use crate::Error;
 use crate::error::is_out_of_files;
 
@@ -99,10 +99,20 @@ impl Database {
             Ok(Some(_)) => {
                 // RocksDB reports the actual error only to a writer.
                 let probe = self.db.write(WriteBatch::default()).map_err(rocksdb::Error::into_string);
-                let unknown = "RocksDB cannot write its files; its file LOG says why".to_owned();
-                self.fail(self.disk(probe.err().unwrap_or(unknown)));
+                self.fail(self.disk(probe.err().unwrap_or_else(|| self.describe_background_error())));
             }
             Err(error) => drop(self.failed(error)),
+        }
+    }
+
+    /// Describes a background error that did not stop writes, such as a failed compaction.
+    fn describe_background_error(&self) -> String {
+        match Disk::of(&self.dir) {
+            Ok(disk) if disk.available < disk.reserve() => format!(
+                "RocksDB cannot write its files, probably with \"No space left on device\" ({} KiB are free)",
+                disk.available >> 10
+            ),
+            _ => "RocksDB cannot write its files; see its LOG file for the cause".to_owned(),
         }
     }
 

@@ -86,6 +86,11 @@ impl GroupStore {
         self.family(&self.meta)
     }
 
+    /// Returns the current state family, which a snapshot may replace at any time.
+    pub(super) fn state_family(&self) -> io::Result<Family<'_>> {
+        self.with_state_name(|name| self.family(name))
+    }
+
     /// Runs `work` with the current state family, which cannot be replaced in the meantime.
     pub(crate) fn with_state<R>(
         &self,

@@ -1,10 +1,12 @@
 //! The RocksDB instance and its background threads.
 mod database;
+mod disk;
 mod flusher;
 mod group;
 mod keeper;
 mod options;
 mod recovery;
+mod space;
 mod tail;
 #[cfg(test)]
 mod torn_test;
@@ -23,13 +25,15 @@ use tokio::sync::watch;
 
 use crate::Error;
 pub(crate) use database::Database;
+pub use disk::Disk;
 use flusher::Flusher;
 pub(crate) use group::{
     GroupStore, ROW, StateMeta, change_key, membership, put_membership, put_state_meta, row_key, state_meta,
     state_meta_key,
 };
 use keeper::Maintenance;
-pub(crate) use options::{state_options, without_wal};
+pub use options::Budget;
+pub(crate) use options::{Tuning, without_wal};
 
 pub(crate) type Db = DBWithThreadMode<MultiThreaded>;
 pub(crate) type Family<'a> = Arc<BoundColumnFamily<'a>>;
@@ -45,6 +49,7 @@ pub struct Store {
 pub(crate) struct Shared {
     pub(crate) database: Arc<Database>,
     pub(crate) flusher: Flusher,
+    pub(crate) tuning: Tuning,
     _maintenance: Maintenance,
     _kept: Kept,
     scratch: PathBuf,
@@ -67,6 +72,14 @@ impl Store {
         path.join(DB_DIR).join("CURRENT").exists() || path.join(WATERMARK_FILE).exists()
     }
 
+    /// Like [`Store::open_with`], with the default budget.
+    ///
+    /// # Errors
+    /// As for [`Store::open_with`].
+    pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
+        Self::open_with(path, Budget::default())
+    }
+
     /// Opens the store in `path`, creating it if it does not exist.
     ///
     /// # Errors
@@ -74,7 +87,7 @@ impl Store {
     /// - [`Error::Damaged`] if files are corrupt or missing.
     /// - [`Error::Disk`] if files cannot be read or written.
     /// - [`Error::Storage`] otherwise, for example if another process has the store open.
-    pub fn open(path: impl AsRef<Path>) -> Result<Self, Error> {
+    pub fn open_with(path: impl AsRef<Path>, budget: Budget) -> Result<Self, Error> {
         let path = path.as_ref();
         let disk = |error: std::io::Error| Error::disk(path, error.to_string());
         let lock = lock(path)?;
@@ -84,14 +97,22 @@ impl Store {
         }
         std::fs::create_dir_all(&scratch).map_err(disk)?;
         let kept = open_files::keep(OPEN_FILES_MAX);
-        let (db, written, watermark) = recovery::open(path, &scratch)?;
+        let tuning = Tuning::new(budget, Disk::of(path).map_err(disk)?);
+        let (db, written, watermark) = recovery::open(path, &scratch, &tuning)?;
         let (sender, closed) = watch::channel(());
         let database = Arc::new(Database::new(db, path, written, watermark, lock, sender));
         let flusher = Flusher::spawn(Arc::clone(&database))?;
         let maintenance = Maintenance::spawn(Arc::clone(&database))?;
         let scratch_next = AtomicU64::new(0);
-        let shared =
-            Shared { database, flusher, _maintenance: maintenance, _kept: kept, scratch, scratch_next };
+        let shared = Shared {
+            database,
+            flusher,
+            tuning,
+            _maintenance: maintenance,
+            _kept: kept,
+            scratch,
+            scratch_next,
+        };
         Ok(Self { shared: Arc::new(shared), closed })
     }
 
@@ -99,6 +120,8 @@ impl Store {
     /// down first.
     pub async fn close(self) {
         let Self { shared, mut closed } = self;
+        // Reclaiming deleted rows can take minutes.
+        shared.db().cancel_all_background_work(false);
         drop(shared);
         while closed.changed().await.is_ok() {}
     }
@@ -134,9 +157,14 @@ impl Shared {
     /// Creates the column family `name` if it does not exist.
     fn ensure(&self, name: &str) -> Result<(), Error> {
         if self.db().cf_handle(name).is_none() {
-            self.db().create_cf(name, &options::family_options(name))?;
+            self.db().create_cf(name, &self.tuning.family_options(name))?;
         }
         Ok(())
+    }
+
+    /// Measures the store's file system.
+    pub(crate) fn disk(&self) -> std::io::Result<Disk> {
+        Disk::of(&self.scratch)
     }
 
     /// Creates a temporary directory on the store's file system.

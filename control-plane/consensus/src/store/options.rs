@@ -1,74 +1,162 @@
-//! RocksDB options.
+//! RocksDB options, sized for the store's memory budget and its disk.
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LruCacheOptions,
+    Options, WriteOptions,
+};
+
+use super::Disk;
 use super::database::set_counter_merge;
-use rocksdb::{BlockBasedOptions, DBCompressionType, DBRecoveryMode, Options, WriteOptions};
 
 const MIB: usize = 1024 * 1024;
-const LOG_BUFFER_BYTES: usize = 32 * MIB;
-const META_BUFFER_BYTES: usize = MIB;
-const STATE_BUFFER_BYTES: usize = 32 * MIB;
-/// Above this size, the oldest write buffers are flushed so that their write-ahead logs can be deleted.
-const WAL_BYTES_MAX: u64 = 256 * MIB as u64;
-/// Maximum number of open SST files, enough for 16 GiB of rows. Any others are opened on demand.
+/// Maximum number of open SST files, enough for 8 GiB of rows. Any others are opened on demand.
 pub(super) const OPEN_TABLES_MAX: u16 = 256;
+/// Write buffers per column family. RocksDB stops all writes when they are full.
+pub(super) const WRITE_BUFFERS: u8 = 3;
+/// The working space that a store uses on a large disk, in bytes.
+const WORKSPACE_MAX: usize = 1024 * MIB;
+/// A larger block cache gains little over the kernel's page cache.
+const CACHE_BYTES_MAX: usize = 128 * MIB;
 
-pub(super) fn database_options() -> Options {
-    let mut options = Options::default();
-    options.create_if_missing(true);
-    // A torn tail is normal after a crash. Corruption before the tail means that acknowledged entries are
-    // lost, and the replica must refuse to start. A truncated log looks like a torn tail, so `recovery`
-    // checks for it. A torn tail that is more than one incomplete record is removed beforehand by `tail`.
-    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // A missing or truncated closed log also means that acknowledged entries are lost.
-    options.set_track_and_verify_wals_in_manifest(true);
-    options.set_max_total_wal_size(WAL_BYTES_MAX);
-    options.set_max_open_files(OPEN_TABLES_MAX.into());
-    // The flusher thread writes the log together with its fdatasync, rather than on every append.
-    options.set_manual_wal_flush(true);
-    options.set_bytes_per_sync(MIB as u64);
-    options.set_max_background_jobs(2);
-    options.set_keep_log_file_num(4);
-    options.set_max_log_file_size(4 * MIB);
-    options
+/// The resources that a store may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budget {
+    /// Bytes of memory for write buffers and the block cache.
+    pub memory: usize,
+    /// Whether a received snapshot may use the [reserve](Disk::reserve) of the disk.
+    pub may_use_reserve: bool,
 }
 
-/// Returns the options of a column family, based on the prefix of its name.
-pub(super) fn family_options(name: &str) -> Options {
-    match name.split('.').next() {
-        Some("log") => log_options(),
-        Some("state") => state_options(),
-        Some("default") => counter_options(),
-        _ => meta_options(),
+impl Default for Budget {
+    fn default() -> Self {
+        Self { memory: 256 * MIB, may_use_reserve: true }
     }
 }
 
-fn counter_options() -> Options {
-    let mut options = meta_options();
-    set_counter_merge(&mut options);
-    options
+/// The sizes that follow from a budget and a disk, and the block cache that all column families share.
+pub(crate) struct Tuning {
+    pub(crate) budget: Budget,
+    /// Bytes of disk for everything but live rows: the Raft log takes up to a quarter, the write-ahead log a
+    /// sixth, and deleted rows and a running compaction a quarter each.
+    workspace: usize,
+    cache: Cache,
 }
 
-fn log_options() -> Options {
-    let mut options = Options::default();
-    options.set_write_buffer_size(LOG_BUFFER_BYTES);
-    options.set_compression_type(DBCompressionType::None);
-    options
-}
+impl Tuning {
+    pub(super) fn new(budget: Budget, disk: Disk) -> Self {
+        let workspace = usize::try_from(disk.reserve()).unwrap_or(usize::MAX).min(WORKSPACE_MAX);
+        let mut cache = LruCacheOptions::default();
+        cache.set_capacity((budget.memory / 2).min(CACHE_BYTES_MAX));
+        // A block holds at least one whole row, so only a large shard can cache a large message.
+        cache.set_num_shard_bits(2);
+        Self { budget, workspace, cache: Cache::new_lru_cache_opts(&cache) }
+    }
 
-fn meta_options() -> Options {
-    let mut options = Options::default();
-    options.set_write_buffer_size(META_BUFFER_BYTES);
-    options
-}
+    /// Returns the default for [`Config::log_bytes_max`](crate::Config::log_bytes_max).
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.workspace as u64 / 16
+    }
 
-pub(crate) fn state_options() -> Options {
-    let mut blocks = BlockBasedOptions::default();
-    blocks.set_bloom_filter(10.0, false);
-    blocks.set_format_version(5);
-    let mut options = Options::default();
-    options.set_write_buffer_size(STATE_BUFFER_BYTES);
-    options.set_compression_type(DBCompressionType::Lz4);
-    options.set_block_based_table_factory(&blocks);
-    options
+    /// Returns the target size of an SST file in bytes.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.workspace as u64 / 32
+    }
+
+    /// Returns the bytes of deleted rows that a small state may keep on disk.
+    pub(crate) fn garbage_bytes(&self) -> u64 {
+        self.workspace as u64 / 4
+    }
+
+    /// Returns the size of one write buffer. Those of the log and the state take 3/8 of the memory budget.
+    fn buffer_bytes(&self) -> usize {
+        (self.budget.memory / 16).clamp(MIB, self.workspace / 32)
+    }
+
+    pub(super) fn database_options(&self) -> Options {
+        let buffer = self.buffer_bytes();
+        let mut options = Options::default();
+        options.create_if_missing(true);
+        // A torn tail is normal after a crash. Corruption before the tail means that acknowledged entries are
+        // lost, and the replica must refuse to start. A truncated log looks like a torn tail, so `recovery`
+        // checks for it. A torn tail that is more than one incomplete record is removed beforehand by `tail`.
+        options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+        // A missing or truncated closed log also means that acknowledged entries are lost.
+        options.set_track_and_verify_wals_in_manifest(true);
+        // Above this size, the oldest write buffers are flushed so that their logs can be deleted.
+        options.set_max_total_wal_size(4 * buffer as u64);
+        options.set_max_open_files(OPEN_TABLES_MAX.into());
+        // The flusher thread writes the log together with its fdatasync, rather than on every append.
+        options.set_manual_wal_flush(true);
+        options.set_bytes_per_sync(MIB as u64);
+        // One flush and two compactions, so that reclaiming deleted rows does not hold up the log.
+        options.set_max_background_jobs(3);
+        options.set_max_manifest_file_size(self.workspace / 32);
+        options.set_manifest_preallocation_size(self.workspace / 256);
+        options.set_keep_log_file_num(4);
+        options.set_max_log_file_size(self.workspace / 256);
+        options
+    }
+
+    /// Returns the options of a column family, based on the prefix of its name.
+    pub(super) fn family_options(&self, name: &str) -> Options {
+        match name.split('.').next() {
+            Some("log") => self.log_options(),
+            Some("state") => self.state_options(),
+            Some("default") => {
+                let mut options = self.meta_options();
+                set_counter_merge(&mut options);
+                options
+            }
+            _ => self.meta_options(),
+        }
+    }
+
+    fn meta_options(&self) -> Options {
+        let mut options = Options::default();
+        options.set_write_buffer_size(MIB);
+        options.set_max_write_buffer_number(WRITE_BUFFERS.into());
+        options.set_block_based_table_factory(&self.blocks());
+        options
+    }
+
+    fn log_options(&self) -> Options {
+        let mut options = self.bulk_options(&self.blocks());
+        options.set_compression_type(DBCompressionType::None);
+        // Purged entries stay on disk while their file is in level 0.
+        options.set_level_zero_file_num_compaction_trigger(2);
+        options
+    }
+
+    pub(crate) fn state_options(&self) -> Options {
+        let mut blocks = self.blocks();
+        blocks.set_bloom_filter(10.0, false);
+        blocks.set_format_version(5);
+        // Indexes and filters grow with the state, so they are loaded in parts and charged to the cache.
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
+        blocks.set_cache_index_and_filter_blocks(true);
+        blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        let mut options = self.bulk_options(&blocks);
+        options.set_compression_type(DBCompressionType::Lz4);
+        options
+    }
+
+    /// Returns the options that the log and the state have in common.
+    fn bulk_options(&self, blocks: &BlockBasedOptions) -> Options {
+        let mut options = Options::default();
+        options.set_write_buffer_size(self.buffer_bytes());
+        options.set_max_write_buffer_number(WRITE_BUFFERS.into());
+        options.set_target_file_size_base(self.file_bytes());
+        options.set_max_bytes_for_level_base(4 * self.file_bytes());
+        options.set_max_compaction_bytes(8 * self.file_bytes());
+        options.set_block_based_table_factory(blocks);
+        options
+    }
+
+    fn blocks(&self) -> BlockBasedOptions {
+        let mut blocks = BlockBasedOptions::default();
+        blocks.set_block_cache(&self.cache);
+        blocks
+    }
 }
 
 /// Returns the write options for the state, for which the Raft log serves as the write-ahead log.

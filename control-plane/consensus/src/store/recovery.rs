@@ -5,12 +5,12 @@ use rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
 use super::database::write_counters;
 use super::watermark::{DurablePoint, Manifest, Watermark};
-use super::{DB_DIR, Db, WATERMARK_FILE, options, tail};
+use super::{DB_DIR, Db, Tuning, WATERMARK_FILE, tail};
 use crate::Error;
 
 /// Opens the database in `dir`. Returns it with the sequence number of its last durable write and an
 /// up-to-date watermark. `scratch` must be an empty directory on the same file system.
-pub(super) fn open(dir: &Path, scratch: &Path) -> Result<(Db, u64, Watermark), Error> {
+pub(super) fn open(dir: &Path, scratch: &Path, tuning: &Tuning) -> Result<(Db, u64, Watermark), Error> {
     let (db_dir, watermark) = (dir.join(DB_DIR), dir.join(WATERMARK_FILE));
     let recorded = Watermark::read(&watermark).map_err(|error| unreadable(dir, &error))?;
     let present = db_dir.join("CURRENT").exists();
@@ -26,11 +26,13 @@ pub(super) fn open(dir: &Path, scratch: &Path) -> Result<(Db, u64, Watermark), E
         check_manifest(dir, &db_dir, required.manifest)?;
     }
     if present && recorded.is_some() {
-        tail::truncate_torn_tail(&db_dir, scratch, |logs| is_complete(&db_dir, logs, required.writes))
-            .map_err(|error| Error::disk(dir, error.to_string()))?;
+        tail::truncate_torn_tail(&db_dir, scratch, |logs| {
+            is_complete(&db_dir, logs, required.writes, tuning)
+        })
+        .map_err(|error| Error::disk(dir, error.to_string()))?;
     }
     let failed = |error: rocksdb::Error| Error::classify(dir, error.into_string());
-    let db = open_db(&db_dir).map_err(failed)?;
+    let db = open_db(&db_dir, tuning).map_err(failed)?;
     let (last, count) = write_counters(&db).map_err(failed)?;
     if count < last.max(required.writes) {
         return Err(Error::lost(dir, count, last.max(required.writes)));
@@ -64,14 +66,14 @@ fn check_manifest(dir: &Path, db_dir: &Path, required: Manifest) -> Result<(), E
     Ok(())
 }
 
-fn open_db(db_dir: &Path) -> Result<Db, rocksdb::Error> {
-    let options = options::database_options();
+fn open_db(db_dir: &Path, tuning: &Tuning) -> Result<Db, rocksdb::Error> {
+    let options = tuning.database_options();
     let mut names = vec![DEFAULT_COLUMN_FAMILY_NAME.to_owned()];
     if db_dir.join("CURRENT").exists() {
         names = Db::list_cf(&options, db_dir)?;
     }
     let families = names.into_iter().map(|name| {
-        let options = options::family_options(&name);
+        let options = tuning.family_options(&name);
         (name, options)
     });
     Db::open_cf_with_opts(&options, db_dir, families)
@@ -79,11 +81,11 @@ fn open_db(db_dir: &Path) -> Result<Db, rocksdb::Error> {
 
 /// Returns whether the database, opened with the write-ahead logs in `logs`, has at least `writes` writes and
 /// no gaps. Modifies nothing.
-fn is_complete(db_dir: &Path, logs: &Path, writes: u64) -> bool {
-    let mut options = options::database_options();
+fn is_complete(db_dir: &Path, logs: &Path, writes: u64, tuning: &Tuning) -> bool {
+    let mut options = tuning.database_options();
     options.create_if_missing(false);
     options.set_wal_dir(logs);
-    let counts = [(DEFAULT_COLUMN_FAMILY_NAME, options::family_options(DEFAULT_COLUMN_FAMILY_NAME))];
+    let counts = [(DEFAULT_COLUMN_FAMILY_NAME, tuning.family_options(DEFAULT_COLUMN_FAMILY_NAME))];
     let found = Db::open_cf_with_opts_for_read_only(&options, db_dir, counts, false)
         .and_then(|db| write_counters(&db));
     found.is_ok_and(|(last, count)| count >= last.max(writes))

@@ -13,7 +13,7 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, RaftLogReader as _};
 use tempfile::TempDir;
 
-use super::{DB_DIR, Store, WATERMARK_FILE, options};
+use super::{Budget, DB_DIR, Disk, Store, Tuning, WATERMARK_FILE};
 use crate::Error;
 use crate::log::LogStore;
 use crate::suite::temp_dir;
@@ -325,9 +325,10 @@ async fn a_store_without_a_watermark_is_upgraded_once() {
     let dir = temp_dir();
     let db_dir = dir.path().join(DB_DIR);
     {
-        let mut all = options::database_options();
+        let tuning = Tuning::new(Budget::default(), Disk::of(dir.path()).expect("it is measured"));
+        let mut all = tuning.database_options();
         all.create_missing_column_families(true);
-        let families = ["log.1", "meta.1", "state.1.0"].map(|name| (name, options::family_options(name)));
+        let families = ["log.1", "meta.1", "state.1.0"].map(|name| (name, tuning.family_options(name)));
         let db = super::Db::open_cf_with_opts(&all, &db_dir, families).expect("it opens");
         let family = db.cf_handle("log.1").expect("it is there");
         let value = crate::types::encode(&entry(0)).expect("encoded");

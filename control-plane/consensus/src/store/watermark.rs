@@ -40,6 +40,11 @@ pub(super) struct Manifest {
 impl Manifest {
     /// Returns the manifest that the database in `db_dir` currently uses.
     pub(super) fn in_use(db_dir: &Path) -> io::Result<Self> {
+        // RocksDB may replace the manifest between reading its name and reading its size.
+        Self::named_in_current(db_dir).or_else(|_| Self::named_in_current(db_dir))
+    }
+
+    fn named_in_current(db_dir: &Path) -> io::Result<Self> {
         let name = std::fs::read_to_string(db_dir.join("CURRENT"))?;
         let name = name.trim_end();
         let number = name.strip_prefix("MANIFEST-").and_then(|number| number.parse().ok());

@@ -1,11 +1,14 @@
-//! A full disk stops one replica, but not the group.
+//! Replicas on small disks. A full disk stops one replica, but not the group.
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::common::{Replica, TIMEOUT, cluster, eventually, leader, propose, wait_for_convergence};
+use crate::common::{
+    Replica, TIMEOUT, cluster, cluster_with, config, eventually, leader, propose, wait_for_convergence,
+    write_rows,
+};
 use anyhow::{Context as _, Result, bail, ensure};
-use revoq_consensus::Error;
+use revoq_consensus::{Budget, Config, Disk, Error};
 
 /// A tmpfs that is small enough to fill.
 struct SmallDisk {
@@ -14,10 +17,12 @@ struct SmallDisk {
 
 impl SmallDisk {
     /// Returns `None` if this process is not permitted to mount.
-    fn mount(at: &Path) -> Result<Option<Self>> {
+    fn mount(at: &Path, mebibytes: u64) -> Result<Option<Self>> {
         std::fs::create_dir_all(at)?;
-        let mounted =
-            Command::new("mount").args(["-t", "tmpfs", "-o", "size=24m", "tmpfs"]).arg(at).output()?;
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
+            .arg(at)
+            .output()?;
         if !mounted.status.success() {
             let reason = String::from_utf8_lossy(&mounted.stderr).into_owned();
             eprintln!("skipped: a file system of its own cannot be mounted here: {reason}");
@@ -52,7 +57,7 @@ impl Drop for SmallDisk {
 
 /// Starts a cluster whose first replica, the initial leader, has a small disk.
 async fn on_a_small_disk(root: &Path) -> Result<Option<(SmallDisk, Vec<Replica>)>> {
-    let Some(disk) = SmallDisk::mount(&root.join("1"))? else { return Ok(None) };
+    let Some(disk) = SmallDisk::mount(&root.join("1"), 24)? else { return Ok(None) };
     let replicas = cluster(root, 3).await?;
     ensure!(leader(&replicas).await? == 0);
     propose(&replicas[0], "k=1").await?;
@@ -118,12 +123,8 @@ async fn a_full_disk_stops_one_replica_and_the_others_continue() -> Result<()> {
 async fn a_failed_background_flush_stops_the_replica() -> Result<()> {
     let root = tempfile::tempdir()?;
     let Some((disk, mut replicas)) = on_a_small_disk(root.path()).await? else { return Ok(()) };
-    for n in 0..100_u64 {
-        // Use incompressible values, totalling more than the space freed by closing the write-ahead log.
-        let part = |part: u64| format!("{:x}", (n << 32 | part).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let value: String = (0..2500).map(part).collect();
-        propose(&replicas[0], &format!("k{n}={value}")).await?;
-    }
+    // The row and its change row take more than the space freed by closing the write-ahead log.
+    write_rows(&replicas[0], 1, 1_080_000).await?;
     wait_for_convergence(&replicas).await?;
     disk.fill()?;
     // Nothing is appended, so it is the flush of the state that runs out of space.
@@ -135,6 +136,65 @@ async fn a_failed_background_flush_stops_the_replica() -> Result<()> {
     let full = full.kill().await;
     disk.free()?;
     replicas.insert(0, full.start().await?);
+    wait_for_convergence(&replicas).await?;
+    for replica in replicas {
+        replica.stop().await;
+    }
+    Ok(())
+}
+
+fn without_changes(node: u64) -> Config {
+    Config { changes_kept: 1, ..config(node) }
+}
+
+fn used(path: &Path) -> Result<u64> {
+    let disk = Disk::of(path)?;
+    Ok(disk.total - disk.available)
+}
+
+#[tokio::test]
+async fn a_store_fits_its_disk_and_frees_deleted_rows_while_idle() -> Result<()> {
+    const ROWS: u64 = 200;
+    const ROW_BYTES: u64 = 250_000;
+    let root = tempfile::tempdir()?;
+    let Some(disk) = SmallDisk::mount(&root.path().join("1"), 256)? else { return Ok(()) };
+    let replica = cluster_with(root.path(), 1, without_changes).await?.remove(0);
+    let reserve = Disk::of(&disk.at)?.reserve();
+    write_rows(&replica, ROWS, ROW_BYTES).await?;
+    ensure!(used(&disk.at)? > ROWS * ROW_BYTES * 9 / 10, "the rows do not compress");
+    eventually("the overhead fits in the reserve", async || Ok(used(&disk.at)? < ROWS * ROW_BYTES + reserve))
+        .await?;
+    for n in 0..ROWS {
+        propose(&replica, &format!("row{n}")).await?;
+    }
+    eventually("the space is freed", async || Ok(used(&disk.at)? < reserve * 3 / 4)).await?;
+    replica.stop().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_snapshot_that_would_use_the_reserve_is_refused() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let Some(disk) = SmallDisk::mount(&root.path().join("2"), 80)? else { return Ok(()) };
+    let compacting = |node| Config { log_bytes_max: Some(1_000_000), ..without_changes(node) };
+    let mut replicas = cluster_with(root.path(), 1, compacting).await?;
+    write_rows(&replicas[0], 60, 200_000).await?;
+    // This leaves 56 MiB, of which a snapshot must leave 48.
+    std::fs::write(disk.at.join("filler"), vec![7; 24 << 20])?;
+    let budget = Budget { may_use_reserve: false, ..Budget::default() };
+    let replica = Replica::start_with(compacting(2), &disk.at, None, budget).await?;
+    let address = replica.address.clone();
+    let added = replicas[0].run(|group| async move { anyhow::Ok(group.add_replica(2, &address).await?) });
+    let freed = async {
+        eventually("the snapshot is refused", async || Ok(replica.group.transfer_counts().refused > 0))
+            .await?;
+        ensure!(replica.group.running().is_ok() && replica.group.status().applied == 0);
+        eventually("the partial snapshot is deleted", async || Ok(Disk::of(&disk.at)?.available > 50 << 20))
+            .await?;
+        disk.free()
+    };
+    tokio::try_join!(added, freed)?;
+    replicas.push(replica);
     wait_for_convergence(&replicas).await?;
     for replica in replicas {
         replica.stop().await;

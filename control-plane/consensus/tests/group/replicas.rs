@@ -6,7 +6,7 @@ use crate::common::{
     Replica, TIMEOUT, cluster, config, eventually, leader, lock, propose, wait_for_convergence,
 };
 use anyhow::{Context as _, Result, ensure};
-use revoq_consensus::{COMMAND_SIZE_MAX, Error};
+use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE, Config, Error};
 
 #[tokio::test]
 async fn any_replica_accepts_commands_and_all_converge() -> Result<()> {
@@ -76,7 +76,7 @@ async fn submitted_commands_keep_their_order() -> Result<()> {
     let other = &replicas[(at + 1) % 3];
     let refused = other.run(|group| async move { group.submit("k=1".into()).await.map(drop) }).await;
     ensure!(refused == Err(Error::NotLeader { leader: Some(replicas[at].node) }), "{refused:?}");
-    let large = vec![0; COMMAND_SIZE_MAX + 1].into();
+    let large = vec![0; COMMAND_SIZE_PORTABLE + 1].into();
     let refused = replicas[at].run(|group| async move { group.submit(large).await.map(drop) }).await;
     ensure!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
     Ok(())
@@ -190,7 +190,7 @@ async fn a_graceful_shutdown_transfers_leadership() -> Result<()> {
     // With these timeouts, an ordinary election would take longer than the test waits.
     let slow = |node| {
         let (min, max) = (Duration::from_secs(25), Duration::from_secs(30));
-        revoq_consensus::Config { election_min: min, election_max: max, ..config(node) }
+        Config { election_min: min, election_max: max, ..config(node) }
     };
     let mut replicas = crate::common::cluster_with(root.path(), 3, slow).await?;
     let at = leader(&replicas).await?;
@@ -257,16 +257,39 @@ async fn unflushed_state_is_replayed_from_the_log_after_a_crash() -> Result<()> 
 async fn an_oversized_command_is_rejected() -> Result<()> {
     let root = tempfile::tempdir()?;
     let replicas = cluster(root.path(), 1).await?;
-    let (limit, actual) = (COMMAND_SIZE_MAX as u64, COMMAND_SIZE_MAX as u64 + 1);
-    let refused = replicas[0].propose(&"x".repeat(COMMAND_SIZE_MAX + 1)).await;
+    let (limit, actual) = (COMMAND_SIZE_PORTABLE as u64, COMMAND_SIZE_PORTABLE as u64 + 1);
+    let refused = replicas[0].propose(&"x".repeat(COMMAND_SIZE_PORTABLE + 1)).await;
     ensure!(
         matches!(&refused, Err(Error::Refused { limit: l, actual: a, .. }) if (*l, *a) == (limit, actual))
     );
-    replicas[0].propose(&"x".repeat(COMMAND_SIZE_MAX)).await?;
+    replicas[0].propose(&"x".repeat(COMMAND_SIZE_PORTABLE)).await?;
     let late = replicas[0].group.wait_applied(u64::MAX, Duration::from_millis(20)).await;
     ensure!(matches!(late, Err(Error::Late { .. })), "{late:?}");
     let applied = replicas[0].group.status().applied;
     replicas[0].group.wait_applied(applied, TIMEOUT).await.context("already there")?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_largest_command_is_replicated_without_an_election() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let large = |node| Config {
+        command_size_max: COMMAND_SIZE_MAX,
+        election_min: Duration::from_secs(1),
+        election_max: Duration::from_secs(2),
+        ..config(node)
+    };
+    let replicas = crate::common::cluster_with(root.path(), 3, large).await?;
+    let at = leader(&replicas).await?;
+    let term = replicas[at].group.status().term;
+    let command = format!("k={}", "x".repeat(COMMAND_SIZE_MAX - 2));
+    // A follower forwards the command, so it crosses the network in both directions.
+    replicas[(at + 1) % 3].propose(&command).await?;
+    wait_for_convergence(&replicas).await?;
+    for replica in &replicas {
+        ensure!(replica.value("k")?.is_some_and(|value| value == command[1..]));
+        ensure!(replica.group.status().term == term);
+    }
     Ok(())
 }
 

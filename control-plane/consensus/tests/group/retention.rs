@@ -3,7 +3,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{Replica, cluster_with, config, eventually, leader, wait_for_convergence};
+use crate::common::{Replica, cluster_with, config, eventually, leader, wait_for_convergence, write_rows};
 use anyhow::{Context as _, Result, ensure};
 use revoq_consensus::Config;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -104,5 +104,84 @@ async fn a_slow_replica_gets_a_snapshot_and_does_not_block_purging() -> Result<(
     slow.store(false, Ordering::Relaxed);
     // The bound allows for entries appended while the last request to the slow replica is in flight.
     ensure!(peak < 20_000_000, "the log took {peak} bytes");
+    wait_for_convergence(&replicas).await
+}
+
+/// Starts a single replica whose state is sixteen times as large as its log limit.
+async fn with_a_large_state(root: &std::path::Path) -> Result<Vec<Replica>> {
+    let replicas = cluster_with(root, 1, |node| Config { changes_kept: 1, ..by_bytes(node) }).await?;
+    // The machine scans the first three rows for every command, so keep those small.
+    for key in ["a", "b", "c"] {
+        replicas[0].propose(&format!("{key}=1")).await?;
+    }
+    write_rows(&replicas[0], 160, LOG_BYTES_MAX / 10).await?;
+    Ok(replicas)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_during_a_slow_snapshot_do_not_cause_another() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let mut replicas = with_a_large_state(root.path()).await?;
+    let config = Config { changes_kept: 1, ..by_bytes(2) };
+    let replica = Replica::start(config, &root.path().join("2"), None).await?;
+    let address = proxy(replica.address.clone(), Arc::new(AtomicBool::new(true))).await?;
+    let added = replicas[0].run(|group| async move { group.add_replica(2, &address).await });
+    let written = async {
+        eventually("the transfer starts", async || Ok(replica.group.transfer_counts().received_bytes > 0))
+            .await?;
+        flood(&replicas[0], 4_000_000).await
+    };
+    let (added, written) = tokio::join!(added, written);
+    added?;
+    written?;
+    replicas.push(replica);
+    wait_for_convergence(&replicas).await?;
+    let (sent, received) = (replicas[0].group.transfer_counts(), replicas[1].group.transfer_counts());
+    ensure!((sent.sent, received.received) == (1, 1), "{sent:?}, {received:?}");
+    ensure!(received.received_bytes > 16_000_000 && sent.sent_bytes >= received.received_bytes);
+    eventually("the retained entries are purged", async || {
+        Ok(replicas[0].group.status().log_bytes < 3 * LOG_BYTES_MAX)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_log_is_retained_for_a_stopped_replica_up_to_half_the_state() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let mut replicas = with_a_large_state(root.path()).await?;
+    for node in [2, 3] {
+        let config = Config { changes_kept: 1, ..by_bytes(node) };
+        let replica = Replica::start(config, &root.path().join(node.to_string()), None).await?;
+        let address = replica.address.clone();
+        replicas[0].run(|group| async move { group.add_replica(node, &address).await }).await?;
+        replicas.push(replica);
+        wait_for_convergence(&replicas).await?;
+    }
+    for (missed, snapshots) in [(4_000_000, 0), (14_000_000, 1)] {
+        let stopped = replicas.remove(2).kill().await;
+        flood(&replicas[0], missed).await?;
+        eventually("the log is within its limit", async || {
+            Ok(replicas[0].group.status().log_bytes < 12_000_000)
+        })
+        .await?;
+        replicas.push(stopped.start().await?);
+        wait_for_convergence(&replicas).await?;
+        ensure!(replicas[2].group.transfer_counts().received == snapshots, "after missing {missed} bytes");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_replica_that_applies_slowly_stops_appending() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let replicas = cluster_with(root.path(), 3, by_bytes).await?;
+    let at = leader(&replicas).await?;
+    let slow = &replicas[(at + 1) % 3];
+    slow.machine.paused.store(true, Ordering::Relaxed);
+    let flooded = flood(&replicas[at], 12_000_000).await;
+    let bytes = slow.group.status().log_bytes;
+    slow.machine.paused.store(false, Ordering::Relaxed);
+    flooded?;
+    ensure!(bytes < 4 * LOG_BYTES_MAX, "its log took {bytes} bytes");
     wait_for_convergence(&replicas).await
 }

@@ -29,7 +29,7 @@ fn load(file: impl AsRef<[u8]>, environment: &[(&str, &str)], args: Args) -> Res
 #[test]
 fn layers_override_each_other() {
     let file = "name = 'file'\ndata = '/data'\nlisten = '127.0.0.1:1'\n[timings]\nheartbeat = '100ms'\n\
-                [limits]\nconnections = 5\n[join]\nendpoints = ['a:1', 'b:2']\n";
+                [limits]\nconnections = 5\nmemory = '1GiB'\nlog_bytes = 2000000\n[join]\nendpoints = ['a:1', 'b:2']\n";
     let environment = [("REVOQ_CONTROL_NAME", "environment"), ("REVOQ_CONTROL_JOIN_TOKEN", &*token())];
     let flags = Args { listen: Some("127.0.0.1:3".into()), ..Args::default() };
     let config = load(file, &environment, flags).expect("a configuration");
@@ -37,6 +37,7 @@ fn layers_override_each_other() {
     assert_eq!(config.listen.port(), 3);
     assert_eq!(config.timings.heartbeat, Duration::from_millis(100));
     assert_eq!(config.limits.connections, 5);
+    assert_eq!((config.limits.memory, config.limits.log_bytes), (Some(1 << 30), Some(2_000_000)));
     assert_eq!(config.join.expect("join").endpoints, ["a:1", "b:2"]);
 }
 
@@ -62,6 +63,7 @@ fn errors_name_origin_key_and_value() {
         ("timings.heartbeat = 5", "FILE: timings.heartbeat = \"5\": expected a duration such as"),
         ("timings.drain = '2h'", "FILE: timings.drain = \"2h\": expected a duration from 1ms to 1h"),
         ("limits.handshakes = 0", "FILE: limits.handshakes = \"0\": expected a whole number"),
+        ("limits.memory = 512", "FILE: limits.memory = \"512\": expected a size of at least 128MiB"),
         ("cluster = 'a/b'", "FILE: cluster = \"a/b\": expected 1 to 32"),
         ("join.token = 'secret'", "FILE: join.token = \"…\": "),
         ("join.endpoints = 'a:1, b'", "FILE: join.endpoints = \"a:1, b\": expected host:port"),

@@ -1,16 +1,16 @@
-//! Driver: has the group on this replica as soon as the cluster uses it.
+//! Driver: runs the message log on this replica as soon as the cluster uses it, and restarts it for a recovery.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use revoq_consensus::{Error as Fault, Group, Store, service};
+use revoq_consensus::{Budget, Error as Fault, Group, Store, restart_alone, service};
 use revoq_credentials::{Keeping, NodeId, Operation, query};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::{Instrument as _, debug, error, info, info_span};
+use tracing::{Instrument as _, debug, error, info, info_span, warn};
 
 use super::desk::{self, Arrivals, Backing, Reception};
 use super::workers::Workers;
@@ -18,36 +18,62 @@ use super::{Hosted, Hosting, MessageLog, Messages};
 use crate::error::Error;
 use crate::membership;
 use crate::plane::{ACTOR, Plane};
+use crate::survey::Respondent;
 
-/// Between two tries to have the group begun.
+/// The delay between attempts to bootstrap the log.
 const RETRY: Duration = Duration::from_millis(500);
+/// A recovered log continues at cluster time multiplied by this. No log grows that fast, so positions never go backwards, even
+/// if every copy of the previous log is lost.
+const INDEXES_PER_MS: u64 = 64;
 
-/// Runs until `stop`; `nodes` moves with the setting `sessions`, when the group is founded, and with the rows of nodes.
+/// Runs until `stop`. `nodes` changes with the setting `sessions`, with `FoundMessages` and with the node rows.
 pub(crate) async fn keep(plane: Arc<Plane>, mut nodes: watch::Receiver<u64>, stop: CancellationToken) {
-    let founder = tokio::select! {
-        founder = founder(&plane, &mut nodes) => founder,
-        () = stop.cancelled() => return,
-    };
-    // Not cut short by `stop`: what is opened here is closed by `Messages::shutdown`.
-    let (hosted, arrivals) = match plane.messages.open().await {
+    let Some(founder) = stop.run_until_cancelled(founder(&plane, &mut nodes)).await else { return };
+    let mut recovery = plane.messages.recovery.subscribe();
+    loop {
+        let (term, close) = (*recovery.borrow_and_update(), stop.child_token());
+        let mut hosting = Box::pin(host(&plane, founder, term, nodes.clone(), close.clone()));
+        tokio::select! {
+            () = &mut hosting => return,
+            _ = recovery.changed() => close.cancel(),
+        }
+        hosting.await;
+        if stop.is_cancelled() {
+            return;
+        }
+        plane.messages.release().await;
+    }
+}
+
+/// Opens the log and runs its tasks until `stop`. See [`Messages::open`] for `recovery`.
+async fn host(
+    plane: &Arc<Plane>,
+    founder: NodeId,
+    recovery: Option<u64>,
+    nodes: watch::Receiver<u64>,
+    stop: CancellationToken,
+) {
+    let recovery = recovery.map(|term| (term, plane.clock.now().0.saturating_mul(INDEXES_PER_MS)));
+    // Not cancelled by `stop`, because `Messages::release` can only close a log that was opened completely.
+    let (hosted, arrivals) = match plane.messages.open(plane.memory.message_store(), recovery).await {
         Ok(opened) => opened,
         Err(error) => {
-            error!("this replica stops: the group of messages cannot be started: {error}");
+            error!("this replica stops: the message log cannot be started: {error}");
             plane.messages.hosting.send_replace(Hosting::Failed(fault(error)));
             return;
         }
     };
     let Hosted { group, machine, workers, .. } = &*hosted;
-    let backing = Backing { group: group.clone(), machine: Arc::clone(machine), plane: Arc::clone(&plane) };
+    let backing = Backing { group: group.clone(), machine: Arc::clone(machine), plane: Arc::clone(plane) };
     let leads = workers.handle().spawn(desk::keep(Arc::new(backing), arrivals, stop.clone()));
     // It holds the plane, and with it the threads on which it runs.
     let leads = AbortOnDropHandle::new(leads);
     let group = group.clone();
     drop(hosted);
-    if let Err(error) = begin(&plane, &group, founder).await {
-        error!(%error, "the group of messages cannot begin");
+    if let Some(Err(error)) = stop.run_until_cancelled(bootstrap(plane, &group, founder)).await {
+        error!(%error, "the message log cannot be bootstrapped");
     }
-    let members = membership::keep(plane, group, nodes, stop).instrument(info_span!("messages"));
+    let members = membership::keep(Arc::clone(plane), group, nodes, stop).instrument(info_span!("messages"));
     if let ((), Err(error)) = tokio::join!(members, leads) {
         error!(%error, "nobody leads the messages here any more");
     }
@@ -92,29 +118,54 @@ async fn look_for_founder(plane: &Plane) -> Result<Option<NodeId>, Error> {
     Ok(Some(replica))
 }
 
-/// On the replica that was named, the first time.
-async fn begin(plane: &Plane, group: &Group<MessageLog>, founder: NodeId) -> Result<(), Error> {
-    if founder.0 != group.status().node || group.is_initialized() {
-        return Ok(());
+/// Bootstraps the log if this replica is its founder, and the log does not exist yet.
+async fn bootstrap(plane: &Plane, group: &Group<MessageLog>, founder: NodeId) -> Result<(), Error> {
+    while founder.0 == group.status().node && !group.is_initialized() {
+        // An empty founder does not prove that there is no log: it may have lost its store, or missed a recovery.
+        let replicas = plane.survey().await?.messages.map(|log| log.replicas).unwrap_or_default();
+        if replicas.iter().any(Respondent::has_copy) {
+            break;
+        }
+        if 2 * replicas.iter().filter(|replica| replica.is_reachable()).count() > replicas.len() {
+            // A founder that was removed in the meantime bootstraps nothing.
+            let Some(row) = query::node(&plane.stale_read()?, founder)? else { break };
+            group.bootstrap(&row.address.unwrap_or_default()).await?;
+            info!("this replica has bootstrapped the message log");
+            break;
+        }
+        sleep(RETRY).await;
     }
-    // One that was removed in the meantime begins nothing.
-    let Some(row) = query::node(&plane.stale_read()?, founder)? else { return Ok(()) };
-    group.bootstrap(&row.address.unwrap_or_default()).await?;
-    info!("this replica has begun the group of messages");
     Ok(())
 }
 
 impl Messages {
-    /// Opens the store and starts the group. It votes only after the data folder says that it has one.
-    async fn open(&self) -> Result<(Arc<Hosted>, Arrivals), Error> {
+    /// Opens the store and starts the group. The replica votes only after the data directory has recorded the store.
+    ///
+    /// With `recovery`, this replica first becomes the only member, and the log continues after that term and index.
+    async fn open(
+        &self,
+        budget: Budget,
+        recovery: Option<(u64, u64)>,
+    ) -> Result<(Arc<Hosted>, Arrivals), Error> {
         let workers = Workers::start().map_err(|error| Error::Unavailable(error.to_string()))?;
         let (config, dial, data) = (self.config.clone(), Arc::clone(&self.dial), self.data.clone());
         let opened = workers.handle().spawn_blocking(move || {
-            let store = Store::open(data.messages())?;
+            let store = Store::open_with(data.messages(), budget)?;
             data.settle_messages()?;
             Ok::<_, Error>(store)
         });
         let store = opened.await.map_err(|error| Error::Unavailable(error.to_string()))??;
+        if let Some(after) = recovery {
+            let address = self.data.member()?.map(|member| member.address).unwrap_or_default();
+            let (store, config) = (store.clone(), self.config.clone());
+            let restarted = workers.handle().spawn(async move {
+                restart_alone(&store, &config, Arc::new(MessageLog::default()), &address, after).await
+            });
+            restarted.await.map_err(|error| Error::Unavailable(error.to_string()))??;
+            warn!(
+                "the message log continues from this replica's copy; entries that only lost replicas had are gone"
+            );
+        }
         let machine = Arc::new(MessageLog::default());
         let (of_group, applies) = (store.clone(), Arc::clone(&machine));
         let started =

@@ -52,6 +52,8 @@ pub(crate) struct Messages {
     dial: Arc<dyn Dial>,
     credentials: Group<Credentials>,
     hosting: watch::Sender<Hosting>,
+    /// A change requests a forced recovery in a term after this one. It is set at startup after `cluster force-recover`.
+    recovery: watch::Sender<Option<u64>>,
 }
 
 #[derive(Clone)]
@@ -83,8 +85,9 @@ impl Messages {
         dial: Arc<dyn Dial>,
         credentials: Group<Credentials>,
     ) -> Messages {
-        let config = Config { group: GROUP, ..config };
-        Messages { config, data, dial, credentials, hosting: watch::channel(Hosting::Absent).0 }
+        let config = Config { group: GROUP, command_size_max: revoq_consensus::COMMAND_SIZE_MAX, ..config };
+        let recovery = watch::channel((data.is_survivor() && Store::is_in(data.messages())).then_some(0)).0;
+        Messages { config, data, dial, credentials, recovery, hosting: watch::channel(Hosting::Absent).0 }
     }
 
     fn hosted(&self) -> Option<Arc<Hosted>> {
@@ -147,19 +150,41 @@ impl Messages {
         }
     }
 
-    /// Waits until the group has stopped, or could not be started, and returns why.
+    /// Waits until the group has stopped, or could not be started, and returns why. A stop for a recovery does not count.
     pub(crate) async fn stopped(&self) -> Fault {
         let mut hosting = self.hosting.subscribe();
-        let begun = hosting.wait_for(|now| !matches!(now, Hosting::Absent)).await.map(|now| now.clone());
-        match begun {
-            Ok(Hosting::Running(hosted)) => {
-                let group = hosted.group.clone();
-                drop(hosted);
-                group.stopped().await
+        loop {
+            let begun = hosting.wait_for(|now| !matches!(now, Hosting::Absent)).await.map(|now| now.clone());
+            let group = match begun {
+                Ok(Hosting::Running(hosted)) => hosted.group.clone(),
+                Ok(Hosting::Failed(fault)) => return fault,
+                Ok(Hosting::Absent) | Err(_) => return pending().await,
+            };
+            let fault = group.stopped().await;
+            if !hosting.has_changed().unwrap_or_default() {
+                return fault;
             }
-            Ok(Hosting::Failed(fault)) => fault,
-            Ok(Hosting::Absent) | Err(_) => pending().await,
         }
+    }
+
+    /// The time after which a log without a leader is not merely holding an election.
+    pub(crate) fn election_grace(&self) -> Duration {
+        10 * self.config.election_max
+    }
+
+    /// Restarts the log with this replica as its only member, in a term after `term`. The caller must have established that
+    /// the log has no quorum and that no replica has a more complete copy.
+    pub(crate) async fn recover(&self, term: u64) -> Result<(), Error> {
+        let mut hosting = self.hosting.subscribe();
+        let before = Arc::downgrade(&self.hosted().ok_or_else(absent)?);
+        self.recovery.send_replace(Some(term));
+        let is_over = |now: &Hosting| match now {
+            Hosting::Running(hosted) => !std::ptr::eq(Arc::as_ptr(hosted), before.as_ptr()),
+            Hosting::Failed(_) => true,
+            Hosting::Absent => false,
+        };
+        hosting.wait_for(is_over).await.map(drop).map_err(|_| absent())?;
+        Ok(self.fault().map_or(Ok(()), Err)?)
     }
 
     /// Stops the group; if this replica leads it, another takes over first.
@@ -169,7 +194,7 @@ impl Messages {
         }
     }
 
-    /// Releases the files, once [`keep`] has ended. It may have started the group after [`Messages::shutdown`].
+    /// Closes the store, once [`keep`] no longer uses it. It may have started the group after [`Messages::shutdown`].
     pub(crate) async fn release(&self) {
         let Hosting::Running(hosted) = self.hosting.send_replace(Hosting::Absent) else { return };
         hosted.group.shutdown().await;
@@ -184,5 +209,5 @@ impl Messages {
 }
 
 fn absent() -> Error {
-    Error::Unavailable("this replica does not have the group of messages".to_owned())
+    Error::Unavailable("this replica has not opened the message log".to_owned())
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use revoq_consensus::{Applied, Config, Dial, Error, Group, Machine, Proposed, Store, service, tune};
+use revoq_consensus::{Applied, Budget, Config, Dial, Error, Group, Machine, Proposed, Store, service, tune};
 use revoq_rows::{ReadError, Reader, Write};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -17,7 +17,8 @@ use tonic::transport::{Channel, Endpoint, Server};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A key-value machine. Commands have the form `key=value`, and the response is the previous value.
+/// A key-value machine. Commands have the form `key=value`, and the response is the previous value. A key
+/// without a value is deleted.
 #[derive(Default)]
 pub(crate) struct KvMachine {
     pub(crate) published: Mutex<Vec<(u64, Vec<u8>)>>,
@@ -25,6 +26,8 @@ pub(crate) struct KvMachine {
     pub(crate) applied: AtomicUsize,
     /// When set, the machine writes different values from the other replicas.
     pub(crate) wrong: AtomicBool,
+    /// While set, `apply` does not return.
+    pub(crate) paused: AtomicBool,
 }
 
 impl Machine for KvMachine {
@@ -32,6 +35,9 @@ impl Machine for KvMachine {
 
     fn apply(&self, reader: &dyn Reader, _: u64, command: &Bytes) -> Result<Applied<Vec<u8>>, ReadError> {
         self.applied.fetch_add(1, Ordering::Relaxed);
+        while self.paused.load(Ordering::Relaxed) {
+            tokio::task::block_in_place(|| std::thread::sleep(Duration::from_millis(10)));
+        }
         let at = command.iter().position(|byte| *byte == b'=').unwrap_or(command.len());
         let (key, mut value) = (command[..at].to_vec(), command[at..].to_vec());
         if self.wrong.load(Ordering::Relaxed) {
@@ -40,8 +46,9 @@ impl Machine for KvMachine {
         let response = reader.get(&key)?.unwrap_or_default();
         let all = reader.scan(b"", b"\xff", 3)?;
         let count = Write::Put(b"~seen".to_vec(), vec![u8::try_from(all.len()).unwrap_or(0)]);
+        let write = if value.is_empty() { Write::Delete(key) } else { Write::Put(key, value) };
         Ok(Applied {
-            writes: vec![Write::Put(key, value), count],
+            writes: vec![write, count],
             change: Some(command.to_vec()),
             response,
             event: Some(command.to_vec()),
@@ -127,11 +134,20 @@ pub(crate) struct Replica {
 impl Replica {
     /// Starts a replica from `dir`, listening on `address` or on an ephemeral port.
     pub(crate) async fn start(config: Config, dir: &Path, address: Option<&str>) -> Result<Self> {
+        Self::start_with(config, dir, address, Budget::default()).await
+    }
+
+    pub(crate) async fn start_with(
+        config: Config,
+        dir: &Path,
+        address: Option<&str>,
+        budget: Budget,
+    ) -> Result<Self> {
         let process = Process::start()?;
         let listener = listen(address).await?;
         let address = listener.local_addr()?.to_string();
         let listener = listener.into_std()?;
-        let store = Store::open(dir)?;
+        let store = Store::open_with(dir, budget)?;
         let machine = Arc::new(KvMachine::default());
         let starting = {
             let (config, store, machine) = (config.clone(), store.clone(), Arc::clone(&machine));
@@ -213,6 +229,20 @@ async fn listen(address: Option<&str>) -> Result<TcpListener> {
     // The port becomes free once the stopped replica's tasks have exited.
     eventually("the port is free again", async || Ok(TcpListener::bind(address).await.is_ok())).await?;
     Ok(TcpListener::bind(address).await?)
+}
+
+/// Writes `count` incompressible values of `bytes` each, under the keys `row0`, `row1` and so on.
+pub(crate) async fn write_rows(leader: &Replica, count: u64, bytes: u64) -> Result<()> {
+    for n in 0..count {
+        let mut command = format!("row{n}=").into_bytes();
+        let mut state = n + 1;
+        for _ in 0..bytes / 8 {
+            state = state.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+            command.extend(state.to_le_bytes());
+        }
+        leader.run(|group| async move { group.propose(command).await }).await?;
+    }
+    Ok(())
 }
 
 /// Polls until `holds` returns true.

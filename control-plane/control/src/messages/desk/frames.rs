@@ -1,31 +1,41 @@
-//! Frames of broker nodes whose commands find room in an entry.
+//! Enforces the size limit for commands from broker nodes.
 
 use std::borrow::Cow;
 
 use minicbor::decode::Error;
-use revoq_consensus::COMMAND_SIZE_MAX;
-use revoq_shard::{COMMAND_BYTES_MAX, Items, NOTHING, Up};
+use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE};
+use revoq_credentials::Feature;
+use revoq_shard::{COMMAND_BYTES_MAX, COMMAND_BYTES_PORTABLE, Items, NOTHING, Up};
 
-/// Bytes of the commands of one batch. What is around them in an entry has the rest.
-const COMMANDS_SIZE_MAX: usize = COMMAND_SIZE_MAX - 1024;
-const _: () = assert!(COMMAND_BYTES_MAX <= COMMANDS_SIZE_MAX, "an entry holds every command that nodes send");
+use crate::plane::Plane;
 
-/// A frame without the command that no entry can hold. Its node would say it again for ever, and nothing behind it would be
-/// applied; so it is answered as one that is not known.
+/// The bytes that an entry adds to a batch of commands.
+const OVERHEAD: usize = 1024;
+const _: () = assert!(COMMAND_BYTES_MAX + OVERHEAD <= COMMAND_SIZE_MAX, "an entry holds any command");
+const _: () = assert!(COMMAND_BYTES_PORTABLE + OVERHEAD <= COMMAND_SIZE_PORTABLE, "also in earlier releases");
+
+/// Replaces a command that no entry can hold with one whose outcome is `Unknown`. Otherwise its node would resend
+/// it forever, and no later command would be applied.
 ///
 /// # Errors
-/// It is no frame, or has so large a command among others, which no node sends.
-pub(super) fn fitting(frame: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
-    if frame.len() <= COMMANDS_SIZE_MAX {
+/// The frame is malformed, or has an oversized batch of several commands, which no node sends.
+pub(super) fn fitting<'a>(frame: &'a [u8], plane: &Plane) -> Result<Cow<'a, [u8]>, Error> {
+    // Replicas of earlier releases cannot receive larger entries.
+    let is_large = frame.len() > COMMAND_BYTES_PORTABLE && plane.is_in_use(Feature::Quotas);
+    within(frame, if is_large { COMMAND_BYTES_MAX } else { COMMAND_BYTES_PORTABLE })
+}
+
+fn within(frame: &[u8], bytes_max: usize) -> Result<Cow<'_, [u8]>, Error> {
+    if frame.len() <= bytes_max {
         return Ok(Cow::Borrowed(frame));
     }
     let (mut items, mut fitting) = (Items::new(frame), Vec::new());
     while let Some(item) = items.take::<Up<'_>>()? {
         let item = match item {
-            Up::Commands { first, count: 1, commands } if commands.len() > COMMANDS_SIZE_MAX => {
+            Up::Commands { first, count: 1, commands } if commands.len() > bytes_max => {
                 Up::Commands { first, count: 1, commands: NOTHING }
             }
-            Up::Commands { commands, .. } if commands.len() > COMMANDS_SIZE_MAX => {
+            Up::Commands { commands, .. } if commands.len() > bytes_max => {
                 return Err(Error::message("more commands than an entry can hold"));
             }
             item => item,
@@ -39,35 +49,23 @@ pub(super) fn fitting(frame: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
 mod tests {
     use super::*;
 
+    const LIMIT: usize = 1000;
+
     fn frame(commands: &[u8], count: u64) -> Vec<u8> {
-        let mut frame = Vec::new();
-        minicbor::encode(Up::Commands { first: 1, count, commands }, &mut frame)
-            .expect("writing to memory does not fail");
-        frame
-    }
-
-    fn commands(frame: &[u8]) -> Vec<u8> {
-        let mut items = Items::new(frame);
-        while let Some(item) = items.take::<Up<'_>>().expect("items") {
-            if let Up::Commands { first: 1, count: 1, commands } = item {
-                return commands.to_vec();
-            }
-        }
-        panic!("no commands")
+        revoq_rows::encode(&Up::Commands { first: 1, count, commands })
     }
 
     #[test]
-    fn what_no_entry_can_hold_is_answered_all_the_same() {
-        for (size, fits) in [(10, true), (COMMANDS_SIZE_MAX - 64, true), (COMMANDS_SIZE_MAX + 1, false)] {
-            let (command, frame) = (vec![7; size], frame(&vec![7; size], 1));
-            let fitting = fitting(&frame).expect("a frame");
-            assert_eq!(commands(&fitting), if fits { command } else { NOTHING.to_vec() }, "{size} bytes");
+    fn an_oversized_command_is_replaced() {
+        for (size, fits) in [(10, true), (LIMIT, true), (LIMIT + 1, false)] {
+            let sent = frame(&vec![7; size], 1);
+            let expected = if fits { sent.clone() } else { frame(NOTHING, 1) };
+            assert_eq!(within(&sent, LIMIT).expect("a frame").into_owned(), expected, "{size} bytes");
         }
     }
 
     #[test]
-    fn a_frame_of_many_commands_that_is_too_large_is_refused() {
-        let commands = vec![0xf6; COMMANDS_SIZE_MAX + 1];
-        assert!(fitting(&frame(&commands, commands.len() as u64)).is_err());
+    fn an_oversized_batch_is_rejected() {
+        assert!(within(&frame(&[0xf6; LIMIT + 1], 2), LIMIT).is_err());
     }
 }

@@ -1,0 +1,45 @@
+//! Frees the disk space of deleted rows.
+//!
+//! RocksDB compacts when enough new data has been written. Deletions are small, so the rows of a drained
+//! queue would stay on disk indefinitely. This task compacts when enough data has been deleted.
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::state::SharedState;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the state is dropped.
+pub(crate) async fn run_reclaim(state: Weak<SharedState>) {
+    loop {
+        sleep(INTERVAL).await;
+        let Some(state) = state.upgrade() else { return };
+        if state.freed_bytes() >= state.store.shared.tuning.file_bytes() {
+            let store = Arc::clone(&state.store);
+            if let Ok(Err(error)) = spawn_blocking(move || reclaim_if_due(&state)).await {
+                store.shared.database.report(format!("deleted rows cannot be compacted: {error}"));
+            }
+        }
+    }
+}
+
+/// Compacts once a quarter of the state may be garbage, so the cost is proportional to the deleted data. If
+/// the disk is low, one file's worth is enough.
+fn reclaim_if_due(state: &SharedState) -> io::Result<()> {
+    let (store, tuning) = (&state.store, &state.store.shared.tuning);
+    let on_disk = store.state_file_bytes()?;
+    let threshold = if store.shared.disk()?.is_low() {
+        tuning.file_bytes()
+    } else {
+        tuning.garbage_bytes().max(on_disk / 4)
+    };
+    if state.freed_bytes().min(on_disk) < threshold {
+        return Ok(());
+    }
+    state.reset_freed_bytes();
+    store.compact_state()
+}

@@ -1,0 +1,57 @@
+//! Metrics of the Raft logs, the snapshot transfers and the memory limit.
+
+use std::sync::atomic::Ordering;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use revoq_consensus::{Group, Machine};
+
+use crate::plane::Plane;
+
+type Labels<const N: usize> = [(&'static str, &'static str); N];
+
+/// The values are read from the groups at each scrape.
+#[derive(Default)]
+pub(crate) struct StorageMetrics {
+    memory_limit: Gauge,
+    log_bytes: Family<Labels<1>, Gauge>,
+    snapshots: Family<Labels<2>, Counter>,
+    snapshot_bytes: Family<Labels<2>, Counter>,
+}
+
+impl StorageMetrics {
+    pub(crate) fn new(registry: &mut Registry) -> Self {
+        let this = Self::default();
+        registry.register("memory_limit_bytes", "Memory limit of this replica", this.memory_limit.clone());
+        registry.register("raft_log_bytes", "Size of the Raft log", this.log_bytes.clone());
+        registry.register("raft_snapshots", "Snapshot transfers", this.snapshots.clone());
+        registry.register("raft_snapshot_bytes", "Snapshot bytes transferred", this.snapshot_bytes.clone());
+        this
+    }
+
+    pub(crate) fn update(&self, plane: &Plane) {
+        self.memory_limit.set(i64::try_from(plane.memory.limit()).unwrap_or(i64::MAX));
+        self.update_group("credentials", &plane.group);
+        if let Some(group) = plane.messages.group() {
+            self.update_group("messages", &group);
+        }
+    }
+
+    fn update_group<M: Machine>(&self, name: &'static str, group: &Group<M>) {
+        let log_bytes = i64::try_from(group.status().log_bytes).unwrap_or(i64::MAX);
+        self.log_bytes.get_or_create(&[("group", name)]).set(log_bytes);
+        let counts = group.transfer_counts();
+        for (family, label, count) in [
+            (&self.snapshots, ("outcome", "sent"), counts.sent),
+            (&self.snapshots, ("outcome", "received"), counts.received),
+            (&self.snapshots, ("outcome", "failed"), counts.failed),
+            (&self.snapshots, ("outcome", "refused"), counts.refused),
+            (&self.snapshot_bytes, ("direction", "sent"), counts.sent_bytes),
+            (&self.snapshot_bytes, ("direction", "received"), counts.received_bytes),
+        ] {
+            family.get_or_create(&[("group", name), label]).inner().fetch_max(count, Ordering::Relaxed);
+        }
+    }
+}

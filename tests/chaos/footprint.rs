@@ -1,0 +1,154 @@
+//! The memory and disk space that replicas use under large messages and backlogs.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use rand::rngs::SmallRng;
+use rand::{Rng as _, SeedableRng as _};
+use revoq_mqtt::{Connect, Packet, PacketId, Version};
+use revoq_tests::mqtt::message;
+use revoq_tests::{Client, Device, Fleet, Plan, until};
+
+use crate::support::{long, rounds};
+
+const MIB: u64 = 1024 * 1024;
+const RESIDENT_MAX: u64 = 768 * MIB;
+const SETTLES_WITHIN: Duration = Duration::from_secs(180);
+const LARGE_BYTES: usize = 500_000;
+
+/// Starts three replicas with the chart's memory limit, or scaled down for the short run.
+async fn fleet() -> Result<Fleet> {
+    let replica_environment = if long() {
+        vec![("REVOQ_CONTROL_LIMITS_MEMORY", "1GiB")]
+    } else {
+        vec![("REVOQ_CONTROL_LIMITS_MEMORY", "128MiB"), ("REVOQ_CONTROL_LIMITS_LOG_BYTES", "2MiB")]
+    };
+    let settings = vec![("sessions", "replicated")];
+    let fleet = Fleet::start(Plan { brokers: 1, settings, replica_environment, ..Plan::default() }).await?;
+    caught_up(&fleet).await?;
+    Ok(fleet)
+}
+
+/// Waits until every running replica has applied what the leader of the message log has applied by now.
+/// Returns the leader.
+async fn caught_up(fleet: &Fleet) -> Result<usize> {
+    let elected = || async { Ok(fleet.messages_leader().await) };
+    let leader = until("the message log has a leader", SETTLES_WITHIN, elected).await?;
+    let applied = async |n| fleet.replica_metric(n, "revoq_control_messages_applied").await;
+    let target = applied(leader).await?.max(1.0);
+    for n in fleet.running_replicas().await? {
+        let reached = || async { Ok(applied(n).await.ok().filter(|applied| *applied >= target)) };
+        until("the replica catches up", SETTLES_WITHIN, reached).await?;
+    }
+    Ok(leader)
+}
+
+/// Publishes incompressible data that is determined by `seed`, and waits for the acknowledgement.
+async fn publish(client: &mut Client, seed: usize, bytes: usize, retain: bool) -> Result<()> {
+    let mut packet = message("camera/1", "", PacketId::new(1))?;
+    if let Packet::Publish(publish) = &mut packet {
+        (publish.payload, publish.retain) = (payload(seed, bytes).into(), retain);
+    }
+    client.send(&packet).await?;
+    let response = client.receive().await?;
+    ensure!(matches!(&response, Packet::PubAck(ack) if (ack.reason as u8) < 0x80), "{response:?}");
+    Ok(())
+}
+
+fn payload(seed: usize, bytes: usize) -> Vec<u8> {
+    let mut payload = vec![0; bytes];
+    SmallRng::seed_from_u64(seed as u64).fill_bytes(&mut payload);
+    payload
+}
+
+/// Returns the size of the files under `path`. Files may disappear meanwhile.
+fn size(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}
+
+/// Waits until the message log takes at most `bytes_max` on every running replica, and checks their peak memory.
+async fn within_limits(fleet: &Fleet, bytes_max: u64) -> Result<()> {
+    for n in fleet.running_replicas().await? {
+        let used = || size(&fleet.data(n).join("messages"));
+        let fits = || async { Ok(Some(used()).filter(|used| *used <= bytes_max)) };
+        let fitted = until("disk space is freed", SETTLES_WITHIN, fits).await;
+        let used = fitted.with_context(|| format!("replica {n} uses {} MiB", used() / MIB))?;
+        let peak = fleet.replica_process(n).resident_peak_kib().await? * 1024;
+        eprintln!("replica {n}: {} MiB on disk, at most {} MiB resident", used / MIB, peak / MIB);
+        ensure!(peak <= RESIDENT_MAX, "replica {n} had {} MiB resident", peak / MIB);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overwriting_a_retained_message_does_not_fill_the_disk() -> Result<()> {
+    let fleet = fleet().await?;
+    let stopped = (caught_up(&fleet).await? + 1) % 3;
+    let mut camera = fleet.connect(0, &fleet.issue("camera").await?, "camera").await?;
+    let count = rounds(120, 6_000);
+    for n in 0..count {
+        if n == count / 4 {
+            fleet.replica_process(stopped).kill().await?;
+        }
+        publish(&mut camera, n, LARGE_BYTES, true).await?;
+    }
+    let (disk_max, log_max) = if long() { (512 * MIB, 192.0 * 1_048_576.0) } else { (30 * MIB, 6e6) };
+    within_limits(&fleet, disk_max).await?;
+    fleet.start_replica(stopped).await?;
+    let leader = caught_up(&fleet).await?;
+    within_limits(&fleet, disk_max).await?;
+    let short = || async {
+        let bytes = fleet.replica_metric(leader, "revoq_control_raft_log_bytes").await?;
+        Ok((5e5..log_max).contains(&bytes).then_some(()))
+    };
+    until("the metric shows a short log", SETTLES_WITHIN, short).await
+}
+
+async fn resume(fleet: &Fleet, device: &Device) -> Result<Client> {
+    let mut connect = Connect::new(Version::V5, "backend".parse()?);
+    (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
+    let attempt = Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect).await?;
+    attempt.map_err(|refused| anyhow!("{refused:?}"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()> {
+    let fleet = fleet().await?;
+    let backend = fleet.issue("backend").await?;
+    resume(&fleet, &backend).await?.subscribe("camera/#").await?;
+    let mut camera = fleet.connect(0, &fleet.issue("camera").await?, "camera").await?;
+    let bytes = |n: usize| if n.is_multiple_of(2) { LARGE_BYTES } else { 100 };
+    let (queued, total) = (rounds(80, 4_000), rounds(100, 4_800));
+    for n in 0..queued {
+        publish(&mut camera, n, bytes(n), false).await?;
+    }
+
+    let (leaders, mut candidates) = ([caught_up(&fleet).await?, fleet.leader().await?], 0..3);
+    let replaced = candidates.find(|n| !leaders.contains(n)).context("one replica leads neither group")?;
+    fleet.replica_process(replaced).kill().await?;
+    fleet.wipe_replica(replaced).await?;
+    fleet.start_replica(replaced).await?;
+    for n in queued..total {
+        publish(&mut camera, n, bytes(n), false).await?;
+    }
+    let leader = caught_up(&fleet).await?;
+    fleet.wait_ready().await?;
+    let metrics = fleet.replica_metrics(replaced).await?;
+    let one_snapshot = "revoq_control_raft_snapshots_total{group=\"messages\",outcome=\"received\"} 1\n";
+    ensure!(metrics.contains(one_snapshot), "{metrics}");
+    let live = (0..total).map(bytes).sum::<usize>() as u64;
+    within_limits(&fleet, 2 * live + 1024 * MIB).await?;
+
+    // The new replica is now needed for a quorum.
+    fleet.replica_process(leader).terminate(SETTLES_WITHIN).await?;
+    caught_up(&fleet).await?;
+    let mut backend = resume(&fleet, &backend).await?;
+    for n in 0..total {
+        ensure!(backend.next_message().await?.payload == payload(n, bytes(n)), "message {n} differs");
+    }
+    within_limits(&fleet, 1024 * MIB).await
+}
