@@ -59,7 +59,8 @@ async fn handle(evidence: io::Result<Evidence>, path: &Path, channel: &ControlCh
     let file = path.display();
     match evidence? {
         Evidence::Locked => return Ok(true),
-        Evidence::Invalid => tracing::warn!(
+        // Routine after a reboot, if the directory is on disk.
+        Evidence::Invalid => tracing::info!(
             %file,
             "discarding an exit proof that was copied or is from another boot; fences wait for that node if it did not stop normally"
         ),
