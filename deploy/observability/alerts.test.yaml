@@ -31,6 +31,17 @@ tests:
       - {series: 'revoq_broker_gates_shut_total{instance="m", cause="denied"}', values: 0+5x40}
       - {series: 'revoq_broker_mesh_lost_messages_total{instance="m", qos="1"}', values: 7x40}
       - {series: 'revoq_broker_limit_refusals_total{instance="m", limit="connections"}', values: 7x40}
+      # An election in the message log, and a replica that is scraped a little earlier than the other.
+      - {series: 'revoq_control_messages_has_leader{instance="a"}', values: 0x2 1x38}
+      - {series: 'revoq_broker_message_log_available{instance="m"}', values: 0x2 1x38}
+      - {series: 'revoq_control_messages_applied{instance="a"}', values: 1000+1500x40}
+      - {series: 'revoq_control_messages_applied{instance="b"}', values: 0+1500x40}
+      - {series: 'revoq_control_messages_quota_used_ratio{instance="a"}', values: 0.9x8 0.8x32}
+      - {series: 'revoq_control_messages_evicted_total{instance="a"}', values: 7x40}
+      - {series: 'revoq_control_messages_rejected_total{instance="a"}', values: 7x40}
+      - {series: 'revoq_control_disk_size_bytes{instance="a"}', values: 1000x40}
+      - {series: 'revoq_control_disk_reserve_bytes{instance="a"}', values: 100x40}
+      - {series: 'revoq_control_disk_free_bytes{instance="a"}', values: 300x40}
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 1m}
       - {expr: ALERTS, eval_time: 10m}
@@ -95,3 +106,109 @@ tests:
         eval_time: 45s
         exp_samples:
           - {labels: '{alertname="RevoqHasNoMajority", severity="critical"}', value: 1}
+
+  - name: the message log has no leader
+    interval: 15s
+    input_series:
+      - &ready {series: 'revoq_control_ready{instance="a"}', values: 1x80}
+      - {series: 'revoq_control_messages_has_leader{instance="a"}', values: 0x80}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 45s}
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="RevoqMessageLogHasNoLeader", severity="critical"}', value: 1}
+
+  - name: two replicas are unready because they wait for the message log, and broker nodes still get leases
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_ready{instance="b"}', values: 0x80}
+      - {series: 'revoq_control_ready{instance="c"}', values: 0x80}
+      - {series: 'revoq_control_members{instance="a"}', values: 3x80}
+      - {series: 'revoq_broker_lease_left_milliseconds{instance="m"}', values: 4000x80}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m}
+
+  - name: no broker node can reach the message log
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_messages_has_leader{instance="a"}', values: 1x80}
+      - {series: 'revoq_broker_message_log_available{instance="m"}', values: 0x80}
+      - {series: 'revoq_broker_message_log_available{instance="n"}', values: 0x80}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="RevoqMessageLogHasNoLeader", severity="critical"}', value: 1}
+
+  - name: one broker node cannot reach the message log
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_broker_message_log_available{instance="m"}', values: 0x80}
+      - {series: 'revoq_broker_message_log_available{instance="n"}', values: 1x80}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 105s}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="RevoqMessageLogIsUnreachable", severity="warning", instance="m"}', value: 1}
+
+  - name: a replica lags in the message log
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_messages_applied{instance="a"}', values: 100+100x80}
+      - {series: 'revoq_control_messages_applied{instance="b"}', values: 0+50x80}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 5m}
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="RevoqMessageLogIsBehind", severity="warning", instance="b"}', value: 1}
+
+  - name: a quota fills up
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_messages_quota_used_ratio{instance="a"}', values: 0.9x48 1x32}
+      - {series: 'revoq_control_messages_quota_used_ratio{instance="b"}', values: 0x80}
+      - {series: 'revoq_control_messages_evicted_total{instance="a"}', values: 0x48 1x32}
+      - {series: 'revoq_control_messages_rejected_total{instance="a"}', values: 0x48 1x32}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="RevoqQuotaIsNearlyFull", severity="warning"}', value: 1}
+      - expr: *firing
+        eval_time: 13m
+        exp_samples:
+          - {labels: '{alertname="RevoqQuotaIsNearlyFull", severity="warning"}', value: 1}
+          - {labels: '{alertname="RevoqEvictsMessages", severity="warning"}', value: 1}
+          - {labels: '{alertname="RevoqRejectsMessages", severity="warning"}', value: 1}
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{alertname="RevoqQuotaIsNearlyFull", severity="warning"}', value: 1}
+
+  - name: a disk fills up
+    interval: 15s
+    input_series:
+      - *ready
+      - {series: 'revoq_control_disk_size_bytes{instance="a"}', values: 1000x80}
+      - {series: 'revoq_control_disk_reserve_bytes{instance="a"}', values: 100x80}
+      - {series: 'revoq_control_disk_free_bytes{instance="a"}', values: 299x48 200x32}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m}
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="RevoqDiskIsNearlyFull", severity="warning", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 14m
+        exp_samples:
+          - {labels: '{alertname="RevoqDiskIsNearlyFull", severity="warning", instance="a"}', value: 1}
+          - {labels: '{alertname="RevoqDiskIsFull", severity="critical", instance="a"}', value: 1}

@@ -12,8 +12,11 @@ groups:
           runbook: docs/operations/monitoring.md#revoqreplicasdiffer
 
       # Not by `revoq_control_leader`: a leader that has lost all others can go on believing that it leads.
+      # A lease proves a majority, even if replicas are unready because they wait for the message log.
       - alert: RevoqHasNoMajority
-        expr: sum(revoq_control_ready) <= max(revoq_control_members) / 2 or absent(revoq_control_ready)
+        expr: >-
+          (sum(revoq_control_ready) <= max(revoq_control_members) / 2 unless max(revoq_broker_lease_left_milliseconds) > 0)
+          or absent(revoq_control_ready)
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -117,3 +120,76 @@ groups:
           summary: "{{ $labels.instance }} is hitting the limit {{ $labels.limit }}."
           description: "Check for a misbehaving client first, then raise the limit or add broker nodes."
           runbook: docs/operations/monitoring.md#revoqlimitisreached
+
+      - alert: RevoqMessageLogHasNoLeader
+        expr: max(revoq_control_messages_has_leader) == 0 or max(revoq_broker_message_log_available) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The message log has no leader, or no broker node can reach it. Messages that must be stored are not
+            acknowledged."
+          description: "`revoqctl cluster status` shows which replicas vote in the message log. Start those that are down."
+          runbook: docs/operations/monitoring.md#revoqmessageloghasnoleader
+
+      - alert: RevoqMessageLogIsUnreachable
+        expr: revoq_broker_message_log_available == 0 and on () max(revoq_broker_message_log_available) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker node {{ $labels.instance }} cannot reach the message log, although other nodes can."
+          description: "Check that its `control_plane` lists every replica, and that it can connect to each."
+          runbook: docs/operations/monitoring.md#revoqmessagelogisunreachable
+
+      - alert: RevoqMessageLogIsBehind
+        expr: revoq_control_messages_applied < scalar(max(revoq_control_messages_applied offset 1m))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.instance }} is more than a minute behind in the message log. Do not stop another
+            replica."
+          description: "A new replica needs time to copy the messages. Otherwise check its disk and its connection to the
+            leader."
+          runbook: docs/operations/monitoring.md#revoqmessagelogisbehind
+
+      - alert: RevoqQuotaIsNearlyFull
+        expr: max(revoq_control_messages_quota_used_ratio) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 80 % of a storage quota is in use. At 100 %, messages are evicted or rejected."
+          description: "`revoqctl session queues` lists the largest queues."
+          runbook: docs/operations/monitoring.md#revoqquotaisnearlyfull
+
+      - alert: RevoqEvictsMessages
+        expr: sum(increase(revoq_control_messages_evicted_total[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Acknowledged messages were evicted from a queue, because a storage quota is full."
+          description: "`revoqctl session queues` shows which sessions lost messages."
+          runbook: docs/operations/monitoring.md#revoqevictsmessages
+
+      - alert: RevoqRejectsMessages
+        expr: sum(increase(revoq_control_messages_rejected_total[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Publishes were rejected, because a storage quota or a replica's disk is full."
+          description: "Check the free disk space first. `revoqctl session queues` lists the largest queues."
+          runbook: docs/operations/monitoring.md#revoqrejectsmessages
+
+      - alert: RevoqDiskIsNearlyFull
+        expr: revoq_control_disk_free_bytes < 2 * revoq_control_disk_reserve_bytes + revoq_control_disk_size_bytes / 10
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.instance }} has less than 10 % of its disk left for messages."
+          description: "Grow the disk, or reduce the largest queues, which `revoqctl session queues` lists."
+          runbook: docs/operations/monitoring.md#revoqdiskisnearlyfull
+
+      - alert: RevoqDiskIsFull
+        expr: revoq_control_disk_free_bytes <= 2 * revoq_control_disk_reserve_bytes
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of replica {{ $labels.instance }} has only its reserved space left. Queues can no longer grow."
+          description: "Free some space or grow the disk. Revocations work until the reserve is used up too."
+          runbook: docs/operations/monitoring.md#revoqdiskisfull

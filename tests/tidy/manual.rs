@@ -1,7 +1,7 @@
 //! Checks the manual against the code: settings, defaults, limits, metrics and alerts.
 
 use revoq_broker::Config;
-use revoq_credentials::settings::definitions;
+use revoq_credentials::settings::{definitions, quota};
 
 use super::root;
 use super::sources::{read, tracked};
@@ -70,6 +70,8 @@ fn cluster_settings_have_the_documented_defaults() {
         let row = rows(section(&page, "Cluster settings")).find(|(key, _)| *key == definition.key);
         assert_eq!(row, Some((definition.key, definition.default)), "in docs/reference/settings.md");
     }
+    let defaults = quota::DEFINITIONS.iter().map(|definition| (definition.key, definition.default));
+    assert!(rows(section(&page, "Quota settings")).eq(defaults), "in docs/reference/settings.md");
 }
 
 /// Setting a limit to its documented default must change nothing.
@@ -124,6 +126,23 @@ fn alerts_and_runbook_entries_match() {
     let entries: Vec<_> =
         section(&page, "Runbook").lines().filter_map(|line| line.strip_prefix("### ")).collect();
     assert_eq!(entries, alerts, "docs/operations/monitoring.md needs one entry per alert, in the same order");
+}
+
+/// These functions take any decrease for a restart, so their results are wrong for gauges.
+#[test]
+fn alerts_and_dashboards_take_rates_only_of_counters() {
+    let directory = root().join("deploy/observability");
+    for path in tracked(&[".json", ".yaml"]).iter().filter(|path| path.starts_with(&directory)) {
+        let text = read(path);
+        for argument in
+            ["rate(", "increase(", "resets("].into_iter().flat_map(|call| text.split(call).skip(1))
+        {
+            let metric = argument.split(['{', '[']).next().unwrap_or_default();
+            let is_counter =
+                ["_total", "_bucket", "_count", "_sum"].iter().any(|suffix| metric.ends_with(suffix));
+            assert!(is_counter, "{}: {metric} is not a counter: use `deriv` or `delta`", path.display());
+        }
+    }
 }
 
 /// The index lists each term beside the page that explains it.
