@@ -369,6 +369,11 @@ impl Fleet {
         answers(self.replicas[n].http, "/readyz").await
     }
 
+    /// The status code and body of a monitoring page of replica `n`.
+    pub async fn replica_page(&self, n: usize, path: &str) -> Result<(u16, String)> {
+        http::get(self.replicas[n].http.reached, path).await
+    }
+
     /// Waits until broker `n` is ready.
     pub async fn broker_ready(&self, n: usize, limit: Duration) -> Result<()> {
         let ready = || async { Ok(answers(self.brokers[n].http, "/readyz").await.then_some(())) };

@@ -3,11 +3,15 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use openraft::EntryPayload;
-use openraft::storage::RaftLogStorage as _;
+use futures_util::stream;
+use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
+use openraft::{EntryPayload, RaftLogReader as _};
 
 use crate::Error;
+use crate::config::Config;
 use crate::log::LogStore;
+use crate::machine::Machine;
+use crate::state::{SharedState, StateMachine};
 use crate::store::Store;
 use crate::types::{Entry, LogId, Vote, single_member};
 
@@ -35,4 +39,51 @@ async fn append_membership(store: &Store, group: u32, node: u64, address: &str) 
     log.save_vote(&Vote::new(term, node)).await.map_err(failed)?;
     let payload = EntryPayload::Membership(single_member(node, address));
     log.append_durably(Entry { log_id, payload }).await.map_err(failed)
+}
+
+/// The least distance between the old log and its continuation. It exceeds any plausible lag of a replica.
+const SKIPPED_MIN: u64 = 1_000_000_000;
+
+/// Makes this replica the only member of its group, and continues its log in a term after `term`, at `index` or
+/// later. The group must not be running. It may be empty.
+///
+/// Every entry in the replica's log is applied, including entries that were not committed. Skipping indexes
+/// ensures that none is reused that only lost replicas had, and that every other replica receives a snapshot.
+///
+/// # Errors
+/// Fails if the store cannot be read or written. The operation can be repeated.
+pub async fn restart_alone<M: Machine>(
+    store: &Store,
+    config: &Config,
+    machine: Arc<M>,
+    address: &str,
+    (term, index): (u64, u64),
+) -> Result<(), Error> {
+    let rows = Arc::new(store.group(config.group)?);
+    crate::ending::check_not_diverged(&rows)?;
+    let mut log = LogStore::open(Arc::clone(&rows))?;
+    let restart = async {
+        let mut state = StateMachine::open(SharedState::open(rows, config.changes_kept)?, machine)?;
+        let term = term.max(log.vote().map_or(0, |vote| vote.leader_id.term)) + 1;
+        log.save_vote(&Vote::new(term, config.node)).await?;
+        let next = apply_log(&mut log, &mut state).await?;
+        let log_id = LogId::new_term_index(term, index.max(next + SKIPPED_MIN));
+        let payload = EntryPayload::Membership(single_member(config.node, address));
+        state.apply(stream::iter([Ok((Entry { log_id, payload }, None))])).await?;
+        log.purge(log_id).await?;
+        store.shared.flusher.flushed().await
+    };
+    restart.await.map_err(|error: io::Error| store.shared.database.classify_error(error.to_string()))
+}
+
+/// Applies the rest of the log, and returns the index after its end.
+async fn apply_log<M: Machine>(log: &mut LogStore, state: &mut StateMachine<M>) -> io::Result<u64> {
+    loop {
+        let next = state.applied_state().await?.0.map_or(0, |id| id.index + 1);
+        let entries = log.limited_get_log_entries(next, u64::MAX).await?;
+        if entries.is_empty() {
+            return Ok(next);
+        }
+        state.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await?;
+    }
 }

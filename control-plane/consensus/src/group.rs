@@ -225,7 +225,7 @@ impl<M: Machine> Group<M> {
         self.spawn_until_closed(run_comparison(Arc::downgrade(&self.inner), self.config().compare));
         let (log_size, interval) = (Arc::clone(&self.inner.log_size), self.compaction_interval());
         self.spawn_until_closed(run_compaction(Arc::downgrade(&self.inner), log_size, interval));
-        self.spawn_until_closed(run_reclaim(Arc::downgrade(&self.inner.shared_state)));
+        self.spawn_until_closed(run_reclaim(Arc::downgrade(&self.inner.shared_state), self.applied()));
     }
 
     fn spawn_until_closed(&self, work: impl Future<Output = ()> + Send + 'static) {

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{BasicNode, ChangeMembers, RaftMetrics};
+use openraft::{BasicNode, ChangeMembers, Instant as _, RaftMetrics};
 use revoq_proto::v1::raft_call::Kind;
 use tokio::time::{sleep, timeout};
 
@@ -17,7 +17,7 @@ use crate::types::{TypeConfig, encode};
 /// The delay between retries while another membership change is in progress.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-async fn with_timeout(work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+async fn with_timeout<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let late = || Error::Membership(format!("not done within {MEMBERSHIP_TIMEOUT:?}"));
     timeout(MEMBERSHIP_TIMEOUT, work).await.unwrap_or_else(|_| Err(late()))
 }
@@ -32,14 +32,28 @@ impl<M: Machine> Group<M> {
         self.request_change(&MembershipChange::Add { node, address: address.to_owned() }).await
     }
 
-    /// Adds several replicas in one membership change. A single replica can thus grow to three without ever
-    /// depending on one other replica for its quorum. Must be called on the leader.
+    /// Adds replicas as learners, and promotes them together if all have caught up. Returns whether they are
+    /// voters. If not, replication continues, and the caller should call again. Must be called on the leader.
+    ///
+    /// A single replica can thus grow to three without ever depending on one other replica for its quorum.
     ///
     /// # Errors
-    /// As for [`Group::add_replica`].
-    pub async fn add_replicas(&self, replicas: &[(u64, &str)]) -> Result<(), Error> {
+    /// Fails if this replica is not the leader, or if a change is not committed in time.
+    pub async fn add_replicas(&self, replicas: &[(u64, &str)]) -> Result<bool, Error> {
         self.check_leader()?;
-        with_timeout(self.add_local(replicas)).await
+        with_timeout(async { self.promote(self.add_learners(replicas).await?).await }).await
+    }
+
+    /// Leaves a joint configuration, which remains if a leader fails during a membership change. Until then, a
+    /// quorum needs a majority of both the old and the new voters. Must be called on the leader.
+    ///
+    /// # Errors
+    /// As for [`Group::add_replicas`].
+    pub async fn finish_membership_change(&self) -> Result<(), Error> {
+        if self.progress().voter_sets.len() < 2 {
+            return Ok(());
+        }
+        with_timeout(self.commit(ChangeMembers::AddVoterIds(BTreeSet::new()))).await
     }
 
     /// Removes replica `node`. Succeeds if it is not a member.
@@ -62,41 +76,61 @@ impl<M: Machine> Group<M> {
     pub(crate) async fn change_local(&self, change: MembershipChange) -> Result<(), Error> {
         self.check_leader()?;
         match change {
-            MembershipChange::Add { node, address } => {
-                with_timeout(self.add_local(&[(node, &address)])).await
-            }
+            MembershipChange::Add { node, address } => with_timeout(self.add_local(node, &address)).await,
             MembershipChange::Remove { node } => with_timeout(self.remove_local(node)).await,
         }
     }
 
-    async fn add_local(&self, replicas: &[(u64, &str)]) -> Result<(), Error> {
-        let mut new = BTreeSet::new();
-        for (node, address) in replicas {
-            if self.add_learner(*node, address).await? {
-                new.insert(*node);
-            }
+    async fn add_local(&self, node: u64, address: &str) -> Result<(), Error> {
+        let learners = self.add_learners(&[(node, address)]).await?;
+        while !self.promote(learners.clone()).await? {
+            self.check_leader()?;
+            self.wait_for_response(node).await?;
         }
-        if new.is_empty() { Ok(()) } else { self.commit(ChangeMembers::AddVoterIds(new)).await }
+        Ok(())
     }
 
-    /// Adds a learner and waits until it responds and lags by less than one compaction. Returns false if it is
-    /// already a voter.
-    async fn add_learner(&self, node: u64, address: &str) -> Result<bool, Error> {
-        let at = BasicNode::new(address);
-        match self.member(node) {
-            Some(member) if member.address == address && member.voter => return Ok(false),
-            Some(member) if member.address != address => {
-                self.commit(ChangeMembers::SetNodes(BTreeMap::from([(node, at.clone())]))).await?;
+    /// Makes the replicas members at these addresses, and returns those that are not voters yet.
+    async fn add_learners(&self, replicas: &[(u64, &str)]) -> Result<BTreeSet<u64>, Error> {
+        let mut learners = BTreeSet::new();
+        for &(node, address) in replicas {
+            let member = self.member(node);
+            if member.as_ref().is_none_or(|member| member.address != address) {
+                self.commit(ChangeMembers::SetNodes(BTreeMap::from([(node, BasicNode::new(address))])))
+                    .await?;
             }
-            _ => {}
+            if member.is_none_or(|member| !member.voter) {
+                learners.insert(node);
+            }
         }
-        self.raft().add_learner(node, at, true).await.map_err(write_error)?;
-        self.wait_for_response(node).await?;
-        Ok(true)
+        Ok(learners)
     }
 
-    /// While the log is short, a learner that is down lags so little that it counts as caught up. As a voter it
-    /// could cost the group its quorum.
+    /// Promotes the learners if they replicate the current log within one election timeout (Ongaro's
+    /// dissertation, section 4.2.1), and returns whether it did.
+    ///
+    /// A lag counted in entries would not do: a few hundred entries can hold gigabytes, and a voter that is
+    /// still receiving them can neither acknowledge writes nor become the leader.
+    async fn promote(&self, learners: BTreeSet<u64>) -> Result<bool, Error> {
+        if learners.is_empty() {
+            return Ok(true);
+        }
+        let (target, round) = (self.status().last_log, self.config().election_max);
+        let have_caught_up = |metrics: &RaftMetrics<TypeConfig>| {
+            learners.iter().all(|node| {
+                let matched = metrics.replication.as_ref().and_then(|all| all.get(node)?.as_ref());
+                let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(node)?.as_ref());
+                matched.is_some_and(|id| id.index >= target)
+                    && acknowledged.is_some_and(|at| at.elapsed() < round)
+            })
+        };
+        if self.raft().wait(Some(round)).metrics(have_caught_up, "learners to catch up").await.is_err() {
+            return self.running().map(|()| false);
+        }
+        self.commit(ChangeMembers::AddVoterIds(learners)).await.map(|()| true)
+    }
+
+    /// Fails if the learner has never responded to this leader.
     async fn wait_for_response(&self, node: u64) -> Result<(), Error> {
         let has_responded = |metrics: &RaftMetrics<TypeConfig>| {
             metrics

@@ -10,30 +10,34 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::backup::AWAITS_REPLAY;
+use crate::catch_up::CatchUp;
 use crate::founding::Majority;
 use crate::plane::Plane;
 
-/// A majority that is there answers far sooner.
+/// A replica that has not heard from a majority for this long is cut off.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Ready: founded or joined, and caught up; this replica votes, and knows a leader. If it leads itself, a majority follows.
+/// The readiness of a replica.
 pub(crate) struct Health {
     plane: Arc<Plane>,
     majority: Arc<Majority>,
+    catch_up: Arc<CatchUp>,
     draining: CancellationToken,
 }
 
 impl Health {
     pub(crate) fn new(plane: Arc<Plane>, majority: Arc<Majority>) -> Arc<Health> {
-        Arc::new(Health { plane, majority, draining: CancellationToken::new() })
+        let catch_up = CatchUp::spawn(&plane);
+        Arc::new(Health { plane, majority, catch_up, draining: CancellationToken::new() })
     }
 
-    /// From now on not ready: this replica is going away.
+    /// Makes the replica unready, because it is shutting down.
     pub(crate) fn drain(&self) {
         self.draining.cancel();
     }
 
-    /// Why this replica is not ready; `None` when it is.
+    /// Returns why this replica cannot serve administrators. This depends only on the credentials group, so that
+    /// revocation never waits for the message log.
     pub(crate) fn unready(&self) -> Option<Cow<'static, str>> {
         if let Some(fault) = self.plane.fault() {
             return Some(Cow::Owned(fault.to_string()));
@@ -41,13 +45,19 @@ impl Health {
         self.not_yet().map(Cow::Borrowed).or_else(|| self.founding().map(Cow::Owned))
     }
 
-    /// Why nobody is served although this replica can.
-    pub(crate) fn withheld(&self) -> Option<&'static str> {
+    /// Returns why `/readyz` fails. With `ignore_messages`, the replica need not have caught up since its start.
+    pub(crate) fn probe(&self, ignore_messages: bool) -> Option<Cow<'static, str>> {
+        let catching_up = || self.catch_up.pending().filter(|_| !ignore_messages).map(Cow::Owned);
+        self.unready().or_else(|| self.withheld().map(Cow::Borrowed)).or_else(catching_up)
+    }
+
+    /// Returns why a restored cluster accepts no devices yet.
+    fn withheld(&self) -> Option<&'static str> {
         let restored = self.plane.stale_read().and_then(|reader| Ok(query::restored(&reader)?));
         restored.is_ok_and(|restored| restored.is_some()).then_some(AWAITS_REPLAY)
     }
 
-    /// What is missing for a new cluster to serve anybody.
+    /// Returns why a cluster that is being bootstrapped does not serve yet.
     pub(crate) fn founding(&self) -> Option<String> {
         self.majority.missing(|| self.plane.group.status())
     }
@@ -73,7 +83,7 @@ impl Health {
         (!votes).then_some("this replica does not vote yet")
     }
 
-    /// Tells the gRPC health service, until `shutdown`.
+    /// Keeps the gRPC health service up to date until `shutdown`.
     pub(crate) async fn report(self: Arc<Self>, reporter: HealthReporter, shutdown: CancellationToken) {
         let (mut leadership, mut applied) = (self.plane.group.leadership(), self.plane.group.applied());
         let mut told = None;

@@ -1,25 +1,25 @@
-//! Driver: keeps the membership of a replicated log equal to the replicas that have joined.
+//! Driver: keeps the membership of a Raft group equal to the cluster's replicas.
 //!
-//! A replica that joined has a row first and becomes a member after that, as a learner and then as a voter. One that the cluster is not
-//! to have any more leaves the membership first; one that was removed by itself loses its row first. Whoever leads sees to the second
-//! step, so that it is taken also when the replica that served the first one is gone.
+//! A joining replica gets its row first, then becomes a learner, and then a voter. A replica that a resize drops leaves
+//! the membership first, and a replica that is removed or replaced loses its row first. The group's leader takes the
+//! remaining steps, so they complete even if the replica that handled the request fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_consensus::{Group, Machine};
+use revoq_consensus::{Group, Machine, Member};
 use revoq_credentials::{Node, NodeId, NodeKind, Operation, query};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use crate::error::Error;
 use crate::plane::{ACTOR, Plane};
 
-/// Between two looks: each reads every row, and a thousand brokers may join at once.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+/// The delay between checks. Each reads every node row, and a thousand broker nodes may join at once.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until `stop`; `nodes` moves with the rows of nodes.
 pub(crate) async fn keep<M: Machine>(
@@ -39,7 +39,7 @@ pub(crate) async fn keep<M: Machine>(
                     debug!(%error, "the membership is not adjusted");
                     false
                 });
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
             if !settled {
                 continue;
             }
@@ -83,25 +83,28 @@ impl Wanted {
     }
 }
 
-/// One step at most: each is a change of the membership of its own. `tried` was added last: the others get their
-/// turn, should it not be reachable. Whether there was nothing to do.
+/// Makes at most one membership change, and returns whether there was nothing to do. `tried` is the replica that was
+/// last considered for promotion. The others go first, in case it is unreachable.
 async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) -> Result<bool, Error> {
+    group.finish_membership_change().await?;
     let Wanted { addresses, unwanted, seats } = Wanted::read(plane).await?;
     if addresses.is_empty() {
         return Ok(true);
     }
     let members = group.status().members;
-    if let Some(gone) = members.iter().find(|member| !addresses.contains_key(&member.node)) {
+    let is_alone = voters(&members) == 1;
+    // The only voter has the only complete copy, so it stays until another replica is promoted.
+    let is_removable =
+        |member: &&Member| !(addresses.contains_key(&member.node) || (is_alone && member.voter));
+    if let Some(gone) = members.iter().find(is_removable) {
         info!(node = gone.node, "removing a replica from the membership");
         group.remove_replica(gone.node).await?;
         return Ok(false);
     }
-    if let Some(node) = unwanted.first() {
-        // It is known to the others for as long as it is a member anywhere: they may need its vote.
-        if !plane.is_member(node.0) {
-            // Whoever sees to another group may have been faster.
-            let _ = plane.propose(ACTOR, Operation::RemoveNode { node: *node }).await?;
-        }
+    // The other replicas reject a replica without a row, so it keeps its row while they may need its vote.
+    if let Some(node) = unwanted.iter().find(|node| plane.has_left_every_group(node.0)) {
+        // The task of the other group may have removed it already.
+        let _ = plane.propose(ACTOR, Operation::RemoveNode { node: *node }).await?;
         return Ok(false);
     }
     let is_voter = |node: u64| members.iter().any(|member| member.node == node && member.voter);
@@ -110,23 +113,25 @@ async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) ->
         .filter(|(node, _)| !is_voter(**node))
         .map(|(node, address)| (*node, address.as_str()))
         .collect();
-    // Of two that vote neither may fail, so a replica that serves alone gets two others at once.
-    let is_alone = members.iter().filter(|member| member.voter).count() == 1;
-    let together = if is_alone && seats > 2 && !plane.data.is_gathering() { 2 } else { 1 };
+    // Two voters tolerate no failure, so a single voter gets two others at once, unless the cluster already depends on two.
+    let depends_on_two = plane.data.is_gathering() || voters(&plane.group.status().members) == 2;
+    let together = if is_alone && seats > 2 && !depends_on_two { 2 } else { 1 };
     if waiting.len() < together {
-        if let Some((node, _)) = waiting.first() {
-            info!(node, "a replica waits for another one, to vote together with it");
-        }
-        return Ok(true);
+        return Ok(waiting.is_empty() && unwanted.is_empty());
     }
     let next = waiting.iter().position(|(node, _)| *node > *tried).unwrap_or_default();
     waiting.rotate_left(next);
     waiting.truncate(together);
     *tried = waiting[0].0;
-    info!(replicas = ?waiting, "adding to the membership");
-    match group.add_replicas(&waiting).await {
-        Ok(()) => info!(replicas = ?waiting, "they vote"),
-        Err(error) => warn!(replicas = ?waiting, %error, "they do not vote yet; it is tried again"),
+    if waiting.iter().any(|(node, _)| members.iter().all(|member| member.node != *node)) {
+        info!(replicas = ?waiting, "adding learners; they become voters when they have caught up");
+    }
+    if group.add_replicas(&waiting).await? {
+        info!(replicas = ?waiting, "they vote");
     }
     Ok(false)
+}
+
+fn voters(members: &[Member]) -> usize {
+    members.iter().filter(|member| member.voter).count()
 }

@@ -30,6 +30,95 @@ pub struct Status {
     /// What stands open, and the command that closes it.
     pub warnings: Vec<String>,
     pub nodes: Vec<Node>,
+    /// The Raft groups. Replicas before 0.3.0 report none.
+    pub groups: Vec<RaftGroup>,
+    /// Whether any one replica can stop now without an outage. Replicas before 0.3.0 do not report it.
+    pub safe_to_stop: Option<bool>,
+    pub unsafe_to_stop_because: Vec<String>,
+}
+
+/// A Raft group: `credentials` or `messages`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[expect(missing_docs, reason = "as in `GroupStatus`")]
+pub struct RaftGroup {
+    pub name: String,
+    pub leader: Option<u64>,
+    /// The highest committed index.
+    pub committed: u64,
+    /// Why the group has no leader, and the remedy.
+    pub outage: Option<String>,
+    pub replicas: Vec<RaftMember>,
+}
+
+/// A replica's position in a Raft group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[expect(missing_docs, reason = "as in `GroupStatus.Member`")]
+pub struct RaftMember {
+    /// The group's name, for tables.
+    #[serde(skip)]
+    pub group: String,
+    pub node: u64,
+    pub name: String,
+    /// `leader`, `follower`, `learner` or `unreachable`.
+    pub role: String,
+    pub applied: Option<u64>,
+    /// Committed entries that the replica has not applied.
+    pub lag: Option<u64>,
+}
+
+impl From<v1::GroupStatus> for RaftGroup {
+    fn from(wire: v1::GroupStatus) -> RaftGroup {
+        let member = |v1::group_status::Member { node, name, role, applied, lag }| RaftMember {
+            group: wire.name.clone(),
+            node,
+            name,
+            role,
+            applied,
+            lag,
+        };
+        RaftGroup {
+            replicas: wire.replicas.into_iter().map(member).collect(),
+            name: wire.name,
+            leader: (wire.leader != 0).then_some(wire.leader),
+            committed: wire.committed,
+            outage: Some(wire.outage).filter(|outage| !outage.is_empty()),
+        }
+    }
+}
+
+impl View for RaftMember {
+    const COLUMNS: &'static [&'static str] = &["group", "replica", "role", "applied", "lag"];
+
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        let number = |number: Option<u64>| number.map_or("unknown".to_owned(), |number| number.to_string());
+        vec![
+            ("group", self.group.clone()),
+            ("replica", self.name.clone()),
+            ("role", self.role.clone()),
+            ("applied", number(self.applied)),
+            ("lag", number(self.lag)),
+        ]
+    }
+}
+
+impl Status {
+    /// Returns every replica of every group.
+    #[must_use]
+    pub fn members(&self) -> Vec<RaftMember> {
+        self.groups.iter().flat_map(|group| group.replicas.clone()).collect()
+    }
+
+    /// Returns the cause and remedy of each group's outage.
+    pub fn outages(&self) -> impl Iterator<Item = &str> {
+        self.groups.iter().filter_map(|group| group.outage.as_deref())
+    }
+
+    /// Returns "yes", or "no" with the reasons.
+    #[must_use]
+    pub fn safe_to_stop_text(&self) -> Option<String> {
+        let no = || format!("no: {}", self.unsafe_to_stop_because.join("; "));
+        self.safe_to_stop.map(|is_safe| if is_safe { "yes".to_owned() } else { no() })
+    }
 }
 
 impl From<v1::ClusterStatusResponse> for Status {
@@ -49,6 +138,9 @@ impl From<v1::ClusterStatusResponse> for Status {
             features: wire.features,
             warnings: wire.warnings,
             nodes: wire.nodes.into_iter().map(|node| Node::new(node, &names)).collect(),
+            safe_to_stop: (!wire.groups.is_empty()).then_some(wire.safe_to_stop),
+            groups: wire.groups.into_iter().map(RaftGroup::from).collect(),
+            unsafe_to_stop_because: wire.unsafe_to_stop_because,
         }
     }
 }
@@ -77,6 +169,8 @@ impl View for Status {
         if !behind.is_empty() {
             fields.push(("to be upgraded", behind.join("; ")));
         }
+        fields.extend(self.safe_to_stop_text().map(|text| ("safe to stop a replica", text)));
+        fields.extend(self.outages().map(|outage| ("outage", outage.to_owned())));
         fields.extend(self.warnings.iter().map(|warning| ("warning", warning.clone())));
         fields
     }

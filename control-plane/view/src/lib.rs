@@ -12,6 +12,7 @@ mod messages;
 mod nodes;
 mod passwords;
 mod policies;
+mod queues;
 mod retained;
 mod sessions;
 mod target;
@@ -20,7 +21,7 @@ mod tokens;
 mod topic_maps;
 
 pub use changes::{Change, Issued, TransitionResult, plural};
-pub use cluster::{AccessCreated, Administrator, Node, Peer, Setting, Status};
+pub use cluster::{AccessCreated, Administrator, Node, Peer, RaftGroup, RaftMember, Setting, Status};
 pub use credentials::{
     Authority, AuthorityCreated, Certificate, Check, Device, DeviceCreated, DeviceDetails, Explanation,
     Tenant,
@@ -32,6 +33,7 @@ pub use messages::{Base64, FollowedMessage, FollowedNodes, LeftOut, Payload, Pub
 pub use nodes::{NodeChange, NodeShare, Rebalance};
 pub use passwords::{Password, PasswordSet, PasswordsImported};
 pub use policies::{Clients, Policy, PolicyStatement, PolicyTest};
+pub use queues::{Queue, QueueList, TenantUsage};
 pub use retained::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 pub use sessions::{NodeCount, Refusal, Session, SessionList};
 pub use target::{IssuerName, Target};

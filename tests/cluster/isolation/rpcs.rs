@@ -18,7 +18,7 @@ use super::{Case, Expect, check_coverage, check_isolation};
 type Rpc = Case<Vec<u8>>;
 
 /// For nodes and holders of a cluster secret, never for administrators.
-const INTERNAL: [&str; 33] = [
+const INTERNAL: &[&str] = &[
     "Backups.AuditBySecret",
     "Backups.TakeBySecret",
     "Founding.Admit",

@@ -104,6 +104,33 @@ async fn a_replica_that_is_down_does_not_become_a_voter() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_learner_that_responded_once_and_fell_behind_is_not_promoted() -> Result<()> {
+    let root = tempfile::tempdir()?;
+    let mut replicas = cluster(root.path(), 1).await?;
+    let second = Replica::start(config(2), &root.path().join("2"), None).await?;
+    let third = Replica::start(config(3), &root.path().join("3"), None).await?.kill().await;
+    let addresses = [second.address.clone(), third.address.clone()];
+    let add = async |leader: &Replica, count: usize| {
+        let addresses = addresses.clone();
+        leader
+            .run(move |group| async move {
+                group.add_replicas(&[(2, addresses[0].as_str()), (3, addresses[1].as_str())][..count]).await
+            })
+            .await
+    };
+    ensure!(!add(&replicas[0], 2).await?, "one of the two is down");
+    eventually("the second replica has responded", async || Ok(second.group.status().applied > 0)).await?;
+    let second = second.kill().await;
+    propose(&replicas[0], "k=1").await?;
+    ensure!(!add(&replicas[0], 1).await?, "it lacks an entry");
+    ensure!(replicas[0].group.progress().voter_sets == [[1]]);
+
+    replicas.extend([second.start().await?, third.start().await?]);
+    eventually("both are promoted", async || Ok(add(&replicas[0], 2).await?)).await?;
+    eventually("all are voters", async || Ok(replicas.iter().all(|replica| replica.group.is_voter()))).await
+}
+
+#[tokio::test]
 async fn a_removed_replica_no_longer_counts() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = cluster(root.path(), 3).await?;

@@ -46,6 +46,7 @@ actions! {
     AcceptClock: "Cluster.AcceptClock", Administrator;
     Resize: "Cluster.Resize", Administrator;
     Restore: "Cluster.Restore", Administrator;
+    RecoverMessages: "Cluster.RecoverMessages", Administrator;
     DrainNode: "Nodes.Drain", Administrator;
     UndrainNode: "Nodes.Undrain", Administrator;
     Rebalance: "Nodes.Rebalance", Administrator;
@@ -93,6 +94,7 @@ actions! {
     ListRefusals: "Sessions.Refused", Auditor;
     DisconnectSessions: "Sessions.Disconnect", Operator;
     ShowSessions: "Sessions.Show", Auditor;
+    ListQueues: "Sessions.Queues", Auditor;
     PurgeSession: "Sessions.Purge", Operator;
     ListRetained: "Retained.List", Auditor;
     DeleteRetained: "Retained.Delete", Operator;
@@ -238,7 +240,7 @@ mod tests {
             let (_, method) = action.name().split_once('.').expect("service and method");
             let reads = [
                 "List", "Show", "Explain", "Test", "Status", "Fence", "Watch", "Refused", "SignIn",
-                "Rehearse",
+                "Rehearse", "Queues",
             ]
             .contains(&method);
             assert_eq!(action.role() == Role::Auditor, reads, "{action}");

@@ -9,6 +9,7 @@ use tonic::{Request, Response, Status, async_trait};
 use super::{Api, answer, call, changed};
 use crate::lease::millis;
 use crate::plane::NodeStatus;
+use crate::survey::{GroupSurvey, Respondent};
 
 #[async_trait]
 impl Cluster for Api {
@@ -19,9 +20,10 @@ impl Cluster for Api {
         let (caller, _) = call(request);
         answer(async {
             let status = self.operations.cluster_status(&caller).await?;
+            let risks = status.survey.risks_of_stopping();
             Ok(v1::ClusterStatusResponse {
                 cluster: status.name,
-                leader: status.leader.unwrap_or_default(),
+                leader: status.survey.credentials.leader.unwrap_or_default(),
                 revision: status.revision.0,
                 nodes: status.nodes.into_iter().map(node_status).collect(),
                 lease_ms: millis(status.lease),
@@ -33,6 +35,9 @@ impl Cluster for Api {
                 digest: status.digest.into(),
                 features: status.features,
                 warnings: status.warnings,
+                groups: status.survey.groups().map(group_status).collect(),
+                safe_to_stop: risks.is_empty(),
+                unsafe_to_stop_because: risks,
             })
         })
         .await
@@ -80,6 +85,22 @@ impl Cluster for Api {
         .await
     }
 
+    async fn recover_messages(
+        &self,
+        request: Request<v1::RecoverMessagesRequest>,
+    ) -> Result<Response<v1::RecoverMessagesResponse>, Status> {
+        let (caller, v1::RecoverMessagesRequest { dry_run, others_are_lost }) = call(request);
+        answer(async {
+            let recovery = self.operations.recover_messages(&caller, others_are_lost, dry_run).await?;
+            Ok(v1::RecoverMessagesResponse {
+                last_index: recovery.survivor.last_log().1,
+                replica: recovery.survivor.name,
+                removed: recovery.removed.into_iter().map(|replica| replica.name).collect(),
+            })
+        })
+        .await
+    }
+
     async fn accept_clock(
         &self,
         request: Request<v1::AcceptClockRequest>,
@@ -98,6 +119,23 @@ impl Cluster for Api {
     ) -> Result<Response<v1::ClusterRootResponse>, Status> {
         answer(async { Ok(v1::ClusterRootResponse { certificate: self.operations.cluster_root()?.into() }) })
             .await
+    }
+}
+
+fn group_status(group: &GroupSurvey) -> v1::GroupStatus {
+    let member = |replica: &Respondent| v1::group_status::Member {
+        node: replica.node,
+        name: replica.name.clone(),
+        role: group.role(replica).to_owned(),
+        applied: replica.report.progress().map(|progress| progress.applied),
+        lag: group.lag(replica),
+    };
+    v1::GroupStatus {
+        name: group.kind.name().to_owned(),
+        leader: group.leader.unwrap_or_default(),
+        committed: group.committed,
+        outage: group.outage().unwrap_or_default(),
+        replicas: group.replicas.iter().map(member).collect(),
     }
 }
 

@@ -28,7 +28,7 @@ tenant_field!(
     ListAuthoritiesRequest, ListCertificatesRequest, ListDevicesRequest, ListPasswordsRequest, ListPoliciesRequest,
     ListRetainedRequest, ListTokensRequest, ListTopicMapsRequest, PasswordName, PolicyName, PublishRequest,
     PurgeSessionRequest, RegisterCertificateRequest, SetFirstUseRequest, SetPasswordRequest, ShowSessionsRequest,
-    SignCertificateRequest, TrustAuthorityRequest
+    SignCertificateRequest, TrustAuthorityRequest, ListQueuesRequest
     => |request| Some(&mut request.tenant)
 );
 tenant_field!(ApplyPolicyRequest => |request| Some(&mut request.policy.as_mut()?.tenant));
@@ -40,7 +40,7 @@ tenant_field!(
     => |request| request.selector.as_mut()?.tenant_mut()
 );
 tenant_field!(
-    AcceptClockRequest,
+    AcceptClockRequest, RecoverMessagesRequest,
     ClusterStatusRequest, CreateJoinTokenRequest, CreateTenantRequest, DrainNodeRequest, FenceRequest,
     ListAdministratorsRequest, ListRefusalsRequest, ListSettingsRequest, ListTenantsRequest, RebalanceRequest,
     RehearseSettingRequest, RemoveAdministratorRequest, RemoveNodeRequest, ReplayRequest, ResizeRequest,

@@ -39,6 +39,10 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
         let revision = parts::cell(node.revision);
         [parts::cell(&node.name), state(node), revision, parts::cell(&node.address), parts::time(node.joined)]
     });
+    let members = status.members().into_iter().map(|member| {
+        let lag = member.lag.map_or("unknown".to_owned(), parts::grouped);
+        [parts::cell(&member.group), parts::cell(&member.name), parts::state(&member.role), parts::cell(lag)]
+    });
     answer(laid_out(
         Place::Nodes,
         "Nodes",
@@ -52,6 +56,12 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
             section {
                 h2 { "Replicas" }
                 (parts::table("Replicas", ["Name", "State", "Revision", "Address", "Joined"], voting))
+            }
+            section {
+                h2 { "Raft groups" }
+                (parts::outages(&status))
+                (parts::table("Raft groups", ["Group", "Replica", "Role", "Entries behind"], members))
+                @if let Some(text) = status.safe_to_stop_text() { p { "Safe to stop a replica: " (text) } }
             }
             p { "To take a broker node out of service without a storm:" }
             pre { code { "revoqctl node drain NAME" } }

@@ -89,9 +89,7 @@ async fn cluster(console: &Console, caller: &Caller) -> Result<Markup, Problem> 
     let running = kept_fences::running(&console.api.operations.plane, FENCES_MAX)?;
     Ok(html! {
         @for warning in &status.warnings { p .warning { (parts::prose(&super::answer::sentence(warning))) } }
-        @if status.leader.is_none() {
-            p .problem role="alert" { "No replica leads: nothing can be changed until a majority of them runs." }
-        }
+        (parts::outages(&status))
         ul .figures {
             (figure("/devices", sessions, "session"))
             (figure("/devices", status.devices, "device"))

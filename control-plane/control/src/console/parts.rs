@@ -124,6 +124,13 @@ pub(super) fn download(name: &str, content: &[u8]) -> Markup {
     html! { a .button download=(name) href={ "data:application/octet-stream;base64," (data) } { (name) } }
 }
 
+/// An alert for each Raft group that has no leader.
+pub(super) fn outages(status: &revoq_view::Status) -> Markup {
+    html! {
+        @for outage in status.outages() { p .problem role="alert" { (prose(&super::answer::sentence(outage))) } }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,7 +24,7 @@ use crate::survey::Respondent;
 const RETRY: Duration = Duration::from_millis(500);
 /// A recovered log continues at cluster time multiplied by this. No log grows that fast, so positions never go backwards, even
 /// if every copy of the previous log is lost.
-const INDEXES_PER_MS: u64 = 64;
+pub(crate) const INDEXES_PER_MS: u64 = 64;
 
 /// Runs until `stop`. `nodes` changes with the setting `sessions`, with `FoundMessages` and with the node rows.
 pub(crate) async fn keep(plane: Arc<Plane>, mut nodes: watch::Receiver<u64>, stop: CancellationToken) {

@@ -35,7 +35,7 @@ use crate::machine::Credentials;
 pub(crate) use calls::{Calls, HOST};
 pub(crate) use desk::Figures;
 use desk::Reception;
-pub(crate) use hosting::keep;
+pub(crate) use hosting::{INDEXES_PER_MS, keep};
 pub use machine::MessageLog;
 pub(crate) use service::MessagesService;
 use workers::Workers;

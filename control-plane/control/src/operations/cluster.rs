@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use aws_lc_rs::rand;
-use revoq_consensus::Member;
 use revoq_credentials::query::Counts;
 use revoq_credentials::{
     Feature, Fingerprint, JoinToken, Millis, Node, NodeId, NodeKind, Operation, Revision, query,
@@ -14,6 +13,7 @@ use crate::access::{Action, Caller, Reach};
 use crate::backup::AWAITS_REPLAY;
 use crate::error::Error;
 use crate::plane::NodeStatus;
+use crate::survey::{GroupSurvey, Survey};
 
 /// How long a join token lasts where nobody says, and at most.
 const TOKEN_TTL_MS: u64 = 60 * 60 * 1_000;
@@ -23,8 +23,8 @@ const TOKEN_TTL_MAX_MS: u64 = 366 * DAY_MS;
 /// The cluster as the answering replica sees it.
 pub(crate) struct ClusterStatus {
     pub(crate) name: String,
-    pub(crate) leader: Option<u64>,
-    /// That it has applied.
+    pub(crate) survey: Survey,
+    /// The revision that the responding replica has applied.
     pub(crate) revision: Revision,
     pub(crate) nodes: Vec<NodeStatus>,
     pub(crate) lease: Duration,
@@ -39,10 +39,12 @@ pub(crate) struct ClusterStatus {
 }
 
 impl Operations {
-    /// From this replica's own state, so that it can be asked while there is no quorum.
+    /// Uses this replica's own state and the reports of the others, so it works without a quorum.
     pub(crate) async fn cluster_status(&self, caller: &Caller) -> Result<ClusterStatus, Error> {
         let permit = self.access.permit(caller, Action::ShowCluster, Reach::Infrastructure)?;
-        let group = self.plane.group.status();
+        let (survey, brokers, known) =
+            tokio::join!(self.plane.survey(), self.plane.broker_status(), self.plane.known_features());
+        let (survey, group) = (survey?, self.plane.group.status());
         let mut status = {
             let reader = self.plane.stale_read()?;
             let settings = query::settings(&reader)?;
@@ -57,9 +59,9 @@ impl Operations {
             warnings.extend(self.plane.clock_warnings());
             ClusterStatus {
                 name: query::cluster(&reader)?.map(|cluster| cluster.name).unwrap_or_default(),
-                leader: group.leader,
                 revision: Revision(reader.applied()),
-                nodes: replicas(&query::nodes(&reader)?, &group),
+                nodes: replicas(&query::nodes(&reader)?, &survey.credentials, &group),
+                survey,
                 lease: settings.lease,
                 counts: query::counts(&reader)?,
                 node: group.node,
@@ -68,7 +70,6 @@ impl Operations {
                 warnings,
             }
         };
-        let (brokers, known) = tokio::join!(self.plane.broker_status(), self.plane.known_features());
         status.nodes.extend(brokers);
         for node in &mut status.nodes {
             node.lacks = known.lacks(node.row.id.0);
@@ -123,10 +124,13 @@ impl Operations {
                 "node {node} is the last replica and holds everything; let another join first"
             )));
         }
-        if let Some(row) = replica.filter(|row| seats.iter().any(|seat| seat.name == row.name)) {
+        if let Some(row) = replica.as_ref().filter(|row| seats.iter().any(|seat| seat.name == row.name)) {
             // Its secret would let it in again at once.
             seats.retain(|seat| seat.name != row.name);
             return self.resize(caller, seats).await;
+        }
+        if replica.is_some() {
+            self.check_removal(&[node.0]).await?;
         }
         Ok(self.change(permit, Operation::RemoveNode { node }).await?.revision)
     }
@@ -137,26 +141,16 @@ impl Operations {
     }
 }
 
-fn replicas(nodes: &[Node], group: &revoq_consensus::Status) -> Vec<NodeStatus> {
+fn replicas(nodes: &[Node], survey: &GroupSurvey, local: &revoq_consensus::Status) -> Vec<NodeStatus> {
     let status = |node: &Node| {
-        let member = group.members.iter().find(|member| member.node == node.id.0);
-        let revision = match member {
-            _ if node.id.0 == group.node => group.applied,
-            member => member.and_then(|member| member.matched).unwrap_or_default(),
-        };
-        let status = standing(group, node.id.0, member);
-        NodeStatus { revision: Revision(revision), ..NodeStatus::new(node, status) }
+        // A replica that joined during the survey is not in it.
+        let Some(replica) = survey.replica(node.id.0) else { return NodeStatus::new(node, "learner") };
+        let matched = || local.members.iter().find(|member| member.node == node.id.0)?.matched;
+        let applied = replica.report.progress().map(|progress| progress.applied).or_else(matched);
+        NodeStatus {
+            revision: Revision(applied.unwrap_or_default()),
+            ..NodeStatus::new(node, survey.role(replica))
+        }
     };
     nodes.iter().filter(|node| node.kind == NodeKind::Replica).map(status).collect()
-}
-
-/// How a replica stands; only the leader knows whom it reaches.
-fn standing(group: &revoq_consensus::Status, node: u64, member: Option<&Member>) -> &'static str {
-    let leads = group.leader == Some(group.node);
-    match member {
-        _ if group.leader == Some(node) => "leader",
-        Some(member) if leads && member.matched.is_none() => "unreachable",
-        Some(member) if member.voter => "follower",
-        _ => "learner",
-    }
 }

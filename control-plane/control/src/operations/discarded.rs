@@ -1,6 +1,7 @@
 //! Sessions that the log of messages keeps for clients that are away, and that a change would discard.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use revoq_credentials::query::Admissions;
@@ -11,6 +12,7 @@ use revoq_mqtt::{TopicFilter, TopicMaps};
 use revoq_rows::ReadError;
 use revoq_shard::Position;
 use revoq_shard::query as log;
+use tokio::time::timeout;
 
 use super::Operations;
 use super::kept::States;
@@ -23,20 +25,27 @@ use crate::sessions::{SessionCount, SessionFilter};
 /// Under this name their count stands beside those of broker nodes.
 const REPLICAS: &str = "replicas";
 
+/// How long a dry run waits for the message log.
+const LOG_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// By tenant and number.
 type Sessions = BTreeSet<(String, Position)>;
 
 impl Operations {
-    /// Counts those that filters mean. `None`: no log keeps any.
+    /// Counts the offline sessions that match the filters marked as discarding. `None` if there is nothing to count.
     pub(super) async fn count_discarded(
         &self,
         permit: Permit<'_>,
-        filters: Vec<SessionFilter>,
+        filters: &[(SessionFilter, bool)],
     ) -> Result<Option<SessionCount>, Error> {
+        let discarding = filters.iter().filter(|(_, discards)| *discards);
+        let filters: Vec<_> = discarding.map(|(filter, _)| filter.clone()).collect();
         if filters.is_empty() || query::messages_founder(&self.read(permit).await?)?.is_none() {
             return Ok(None);
         }
-        let (states, now) = (self.read_messages(permit, "").await?, self.now());
+        let late = |_| Error::Unavailable("this replica is behind in the message log".to_owned());
+        let (states, now) =
+            (timeout(LOG_TIMEOUT, self.read_messages(permit, "")).await.map_err(late)??, self.now());
         off_the_workers(move || states.count(&filters, now).map(Some)).await
     }
 }

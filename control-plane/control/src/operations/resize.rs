@@ -9,46 +9,46 @@ use super::Operations;
 use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 
-/// For replicas that are removed to vote no more, ...
+/// How long removed replicas may take to leave the groups.
 const SETTLING: Duration = Duration::from_secs(8);
-/// ... with so much between two looks.
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// How long a removal waits for an election or a lagging replica before it is refused.
+const REMOVAL_WAIT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Operations {
-    /// Removes the replicas that are not named, and lets those in that share the replicas' secret. Once it is done, processes and data
-    /// of the removed ones may go.
+    /// Removes the replicas that are not named, and accepts named ones that have the replicas' secret. When this returns, the
+    /// removed replicas can be stopped and their data deleted.
     pub(crate) async fn resize(&self, caller: &Caller, replicas: Vec<Seat>) -> Result<Revision, Error> {
         let permit = self.access.permit(caller, Action::Resize, Reach::Cluster)?;
-        self.check_majority(&replicas).await?;
+        let mut rows = query::nodes(&self.plane.stale_read()?)?;
+        rows.retain(|row| row.kind == NodeKind::Replica);
+        let is_removed = |row: &&Node| replicas.iter().all(|seat| seat.name != row.name);
+        let removed: Vec<_> = rows.iter().filter(is_removed).map(|row| row.id.0).collect();
+        // `apply` refuses a list without any current replica.
+        if (1..rows.len()).contains(&removed.len()) {
+            self.check_removal(&removed).await?;
+        }
         let revision = self.change(permit, Operation::Resize { replicas }).await?.revision;
         self.settle().await?;
         Ok(revision)
     }
 
-    /// Those that stay must be able to go on without the others.
-    async fn check_majority(&self, seats: &[Seat]) -> Result<(), Error> {
-        let known = self.plane.known_features().await;
-        let members = self.plane.group.status().members;
-        let votes = |node: u64| members.iter().any(|member| member.node == node && member.voter);
-        let nodes = query::nodes(&self.plane.stale_read()?)?;
-        let is_removed = |name: &str| !seats.iter().any(|seat| seat.name.as_str() == name);
-        let (removed, kept): (Vec<_>, Vec<_>) = nodes
-            .into_iter()
-            .filter(|node| node.kind == NodeKind::Replica && votes(node.id.0))
-            .partition(|node| is_removed(node.name.as_str()));
-        let silent: Vec<_> = kept.iter().filter(|node| !known.has_answered(node.id.0)).collect();
-        if removed.is_empty() || silent.len() * 2 < kept.len() {
-            return Ok(());
+    /// Checks that both groups keep their quorum and their data without these replicas.
+    pub(super) async fn check_removal(&self, removed: &[u64]) -> Result<(), Error> {
+        let deadline = Instant::now() + REMOVAL_WAIT;
+        loop {
+            let survey = self.plane.survey().await?;
+            let Some(risk) = survey.groups().find_map(|group| group.risk_of_removing(removed)) else {
+                return Ok(());
+            };
+            if Instant::now() > deadline {
+                return Err(Error::Precondition(format!("nothing changed: {risk}")));
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        let names: Vec<_> = silent.iter().map(|node| node.name.as_str()).collect();
-        Err(Error::Precondition(format!(
-            "nothing changed: without the other replicas the cluster would stand still, because {} {} not answer",
-            names.join(", "),
-            if names.len() == 1 { "does" } else { "do" }
-        )))
     }
 
-    /// Until nobody is left that was removed.
+    /// Waits until the rows of the removed replicas are gone.
     async fn settle(&self) -> Result<(), Error> {
         let end = Instant::now() + SETTLING;
         loop {
@@ -65,7 +65,7 @@ impl Operations {
                 ));
             }
             drop(reader);
-            sleep(LOOK_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

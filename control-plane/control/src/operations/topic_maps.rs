@@ -60,7 +60,8 @@ impl Operations {
         }
         let rehearsed = self.rehearse(&self.read(permit).await?, permit, operation)?.result?;
         let filters = if rehearsed.changed == 0 { Vec::new() } else { vec![(filter, true)] };
-        Ok(ChangedTopicMap { revision: Revision(0), sessions: self.sessions_cut(permit, filters).await? })
+        let in_the_log = self.count_discarded(permit, &filters).await?;
+        Ok(ChangedTopicMap { revision: Revision(0), sessions: self.sessions_cut(filters, in_the_log).await? })
     }
 
     pub(crate) async fn list_topic_maps(

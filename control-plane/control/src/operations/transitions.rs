@@ -160,7 +160,7 @@ impl Operations {
         let denied = external.as_ref().filter(|_| is_denial).map(|external| external.authority.clone());
         let done = if dry_run {
             let links = external.map(|external| external.links).unwrap_or_default();
-            self.rehearse_transition(permit, operation, links).await
+            self.rehearse_transition(permit, operation, links, &mut warnings).await
         } else {
             self.carry_out(permit, operation, external, is_denial).await
         };
@@ -255,6 +255,7 @@ impl Operations {
         permit: Permit<'_>,
         operation: Operation,
         unlinked: Vec<Link>,
+        warnings: &mut Vec<String>,
     ) -> Result<Transitioned, Error> {
         let reader = self.read(permit).await?;
         let rehearsed = self.rehearse(&reader, permit, operation)?;
@@ -271,7 +272,14 @@ impl Operations {
                 discards,
             ));
         }
-        let sessions = self.sessions_cut(permit, filters).await?;
+        // revoqctl and the console rehearse a revocation before they confirm it, so this must not need the message log.
+        let in_the_log = self.count_discarded(permit, &filters).await.unwrap_or_else(|error| {
+            warnings.push(format!(
+                "offline sessions are not counted, because the message log is unavailable: {error}"
+            ));
+            None
+        });
+        let sessions = self.sessions_cut(filters, in_the_log).await?;
         Ok(Transitioned {
             credentials: outcome.changed + unlinked.len() as u64,
             unchanged: outcome.unchanged,
@@ -283,11 +291,9 @@ impl Operations {
     /// The live sessions that the brokers would cut, by node, and where that follows, the kept ones that would be discarded.
     pub(super) async fn sessions_cut(
         &self,
-        permit: Permit<'_>,
         filters: Vec<(SessionFilter, bool)>,
+        in_the_log: Option<SessionCount>,
     ) -> Result<Vec<SessionCount>, Error> {
-        let discarding = filters.iter().filter(|(_, discards)| *discards).map(|(filter, _)| filter.clone());
-        let in_the_log = self.count_discarded(permit, discarding.collect()).await?;
         let mut nodes: BTreeMap<NodeId, SessionCount> = BTreeMap::new();
         for (filter, discards) in filters {
             let FromBrokers { items: counts, missing } = self.plane.count_sessions(filter).await;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use revoq_consensus::Dial;
 use revoq_proto::GRPC_MESSAGE_MAX;
+use revoq_proto::v1::PeerRecoverMessagesRequest;
 use revoq_proto::v1::peer_client::PeerClient;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -21,6 +22,11 @@ pub(crate) struct Peers {
 impl Peers {
     pub(crate) fn new(dial: Arc<dyn Dial>) -> Peers {
         Peers { dial, channels: Mutex::default() }
+    }
+
+    /// Makes the replica at `address` the only member of the message log, in a term after `term`.
+    pub(crate) async fn recover_messages(&self, address: &str, term: u64) -> Result<(), Status> {
+        self.client(address)?.recover_messages(PeerRecoverMessagesRequest { term }).await.map(drop)
     }
 
     pub(crate) fn client(&self, address: &str) -> Result<PeerClient<Channel>, Status> {

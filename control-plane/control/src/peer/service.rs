@@ -73,6 +73,21 @@ impl Peer for PeerService {
         Ok(Response::new(v1::PeerBrokersReply { brokers: self.plane.leases.status()? }))
     }
 
+    async fn progress(
+        &self,
+        request: Request<v1::PeerProgressRequest>,
+    ) -> Result<Response<v1::PeerProgressReply>, Status> {
+        Ok(Response::new(self.plane.progress_for_peer(request.into_inner()).await))
+    }
+
+    async fn recover_messages(
+        &self,
+        request: Request<v1::PeerRecoverMessagesRequest>,
+    ) -> Result<Response<v1::PeerRecoverMessagesReply>, Status> {
+        self.plane.messages.recover(request.into_inner().term).await?;
+        Ok(Response::new(v1::PeerRecoverMessagesReply {}))
+    }
+
     async fn features(
         &self,
         _: Request<v1::PeerFeaturesRequest>,
@@ -82,6 +97,10 @@ impl Peer for PeerService {
 
     async fn clock(&self, _: Request<v1::PeerClockRequest>) -> Result<Response<v1::PeerClockReply>, Status> {
         Ok(Response::new(self.plane.clock_for_peer()))
+    }
+
+    async fn disk(&self, _: Request<v1::PeerDiskRequest>) -> Result<Response<v1::PeerDiskReply>, Status> {
+        Ok(Response::new(self.plane.disk_for_peer().await?))
     }
 
     async fn sessions(

@@ -210,6 +210,54 @@ async fn a_hold_is_warned_about_and_a_repeat_leads_to_the_fence() -> Result<()> 
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revocation_works_while_the_message_log_has_no_quorum() -> Result<()> {
+    let replicas = Replicas::start_with(3, |config| {
+        config.web_listen = "127.0.0.1:0".parse().ok();
+        config.settings.push(("sessions".to_owned(), "replicated".to_owned()));
+    })
+    .await?;
+    crate::messages::voters(replicas.get(0), &[1, 2, 3]).await?;
+    let browser = Browser::sign_in(&replicas).await?;
+    for device in ["device=one", "device=two"] {
+        ensure!(browser.ask("/issue", &["-d", "tenant=default", "-d", device]).await?.0 == 200);
+    }
+    for n in [1, 2] {
+        replicas.get(n).messages().context("it has the message log")?.shutdown().await;
+    }
+    until("the console shows the outage", async || {
+        Ok(browser.ask("/nodes", &[]).await?.1.contains("the message log has no leader").then_some(()))
+    })
+    .await?;
+    until("it is ready", async || Ok(replicas.get(0).is_ready().then_some(()))).await?;
+
+    // On a busy machine the credentials group can have elections too, so requests are repeated.
+    let expect = async |path: &str, arguments: &[&str], code: u16, text: &str| {
+        until(path, async || {
+            let (found, page) = browser.ask(path, arguments).await?;
+            ensure!(found == code && page.contains(text), "{found}: {page}");
+            Ok(Some(()))
+        })
+        .await
+    };
+    let address = "/change?transition=revoke&kind=device&tenant=default&name=one";
+    expect(address, &[], 200, "sessions are not counted").await?;
+    expect(address, &["-d", "comment=stolen"], 303, "").await?;
+
+    let request = v1::CreateAccessRequest {
+        name: "ci".to_owned(),
+        role: v1::Role::Operator.into(),
+        ..Default::default()
+    };
+    let token =
+        AdministratorsClient::new(replicas.channel(0)?).create_access(request).await?.into_inner().token;
+    let authorization = format!("authorization: Bearer {token}");
+    expect("/api/v1/status", &["-H", &authorization], 200, r#""safe_to_stop":false"#).await?;
+    let body = r#"{"state": "revoked", "selector": {"device": "two"}}"#;
+    let arguments = ["-H", &authorization, "-H", "content-type: application/json", "-d", body];
+    expect("/api/v1/transitions", &arguments, 200, "").await
+}
+
 fn tone(state: &str) -> &str {
     if state == "active" { "good" } else { "bad" }
 }

@@ -1,0 +1,96 @@
+//! Driver: waits until a starting replica has caught up in every Raft group.
+//!
+//! Operators and orchestrators stop the next replica as soon as this one is ready, so by then it must be able to take
+//! that replica's place. This is checked once. A later outage of the message log does not make the replica unready,
+//! because load balancers would then cut administrators off from revocation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use revoq_consensus::{Group, Machine};
+use revoq_credentials::{Keeping, query};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use crate::error::Error;
+use crate::plane::Plane;
+
+/// A replica has caught up if it applies everything committed so far within this time.
+const CURRENT_WITHIN: Duration = Duration::from_secs(1);
+/// The delay between checks doubles from the first to the last.
+const POLL_FIRST: Duration = Duration::from_millis(10);
+const POLL_LAST: Duration = Duration::from_millis(250);
+
+/// The progress of a replica's start.
+pub(crate) struct CatchUp {
+    pending: Mutex<Option<String>>,
+}
+
+impl CatchUp {
+    pub(crate) fn spawn(plane: &Arc<Plane>) -> Arc<CatchUp> {
+        let pending = Mutex::new(Some("this replica is catching up with the credentials group".to_owned()));
+        let catch_up = Arc::new(CatchUp { pending });
+        plane.spawn(Arc::clone(&catch_up).run(Arc::clone(plane)));
+        catch_up
+    }
+
+    /// Returns what the replica is waiting for. Once this is `None`, it stays so.
+    pub(crate) fn pending(&self) -> Option<String> {
+        self.pending.lock().clone()
+    }
+
+    async fn run(self: Arc<Self>, plane: Arc<Plane>) {
+        let mut delay = POLL_FIRST;
+        while !is_current(&plane.group).await {
+            delay = back_off(delay).await;
+        }
+        let (mut delay, mut last_led) = (POLL_FIRST, Instant::now());
+        loop {
+            let checked = check_messages(&plane, &mut last_led).await;
+            let Some(reason) = checked.unwrap_or_else(|error| Some(error.to_string())) else { break };
+            *self.pending.lock() = Some(reason);
+            delay = back_off(delay).await;
+        }
+        *self.pending.lock() = None;
+        info!("this replica is ready");
+    }
+}
+
+async fn back_off(delay: Duration) -> Duration {
+    sleep(delay).await;
+    (2 * delay).min(POLL_LAST)
+}
+
+async fn is_current<M: Machine>(group: &Group<M>) -> bool {
+    group.is_voter() && matches!(timeout(CURRENT_WITHIN, group.read_barrier()).await, Ok(Ok(_)))
+}
+
+/// Returns why the message log keeps this replica from being ready. `last_led` is when the log last had a leader.
+async fn check_messages(plane: &Plane, last_led: &mut Instant) -> Result<Option<String>, Error> {
+    let has_log = {
+        let reader = plane.stale_read()?;
+        query::messages_founder(&reader)?.is_some()
+            || query::settings(&reader)?.sessions == Keeping::Replicated
+    };
+    let Some(group) = plane.messages.group() else {
+        return Ok(has_log.then(|| "this replica is opening the message log".to_owned()));
+    };
+    if is_current(&group).await {
+        return Ok(None);
+    }
+    let Some(outage) = plane.survey().await?.messages.and_then(|log| log.outage()) else {
+        *last_led = Instant::now();
+        return Ok(Some("this replica is catching up with the message log".to_owned()));
+    };
+    let status = group.status();
+    if !status.members.iter().any(|member| member.node == status.node && member.voter) {
+        return Ok(Some(format!("this replica has no complete copy of the message log, and {outage}")));
+    }
+    // There is no leader to catch up with, and the restart may be part of the upgrade that repairs the log.
+    if last_led.elapsed() < plane.messages.election_grace() {
+        return Ok(Some(outage));
+    }
+    warn!("this replica serves administrators, but {outage}");
+    Ok(None)
+}

@@ -1,0 +1,325 @@
+//! Conclusions about one Raft group from the reports of all replicas.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fmt;
+
+use revoq_consensus::Progress;
+
+/// One of the two Raft groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GroupKind {
+    Credentials,
+    Messages,
+}
+
+impl GroupKind {
+    /// The group's name in the API.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            GroupKind::Credentials => "credentials",
+            GroupKind::Messages => "messages",
+        }
+    }
+
+    fn recovery_command(self) -> &'static str {
+        match self {
+            GroupKind::Credentials => "`revoqctl cluster force-recover`",
+            GroupKind::Messages => "`revoqctl cluster recover-messages`",
+        }
+    }
+}
+
+impl fmt::Display for GroupKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            GroupKind::Credentials => "the credentials group",
+            GroupKind::Messages => "the message log",
+        })
+    }
+}
+
+/// A replica's response about one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Report {
+    Unreachable,
+    /// The replica is running, but its release does not report progress.
+    OldRelease,
+    /// The replica is running, but has not opened the group yet.
+    Starting,
+    Progress(Progress),
+}
+
+impl Report {
+    pub(crate) fn progress(&self) -> Option<&Progress> {
+        match self {
+            Report::Progress(progress) => Some(progress),
+            Report::Unreachable | Report::OldRelease | Report::Starting => None,
+        }
+    }
+}
+
+/// A replica and its report.
+#[derive(Clone, Debug)]
+pub(crate) struct Respondent {
+    pub(crate) node: u64,
+    pub(crate) name: String,
+    pub(crate) report: Report,
+}
+
+impl Respondent {
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.report != Report::Unreachable
+    }
+
+    /// The term and index of the replica's last entry. Zeros if it is empty or did not report.
+    pub(crate) fn last_log(&self) -> (u64, u64) {
+        self.report.progress().map_or((0, 0), |progress| progress.last_log)
+    }
+
+    pub(crate) fn has_copy(&self) -> bool {
+        self.last_log().1 > 0
+    }
+}
+
+/// The state of one group.
+#[derive(Debug)]
+pub(crate) struct GroupSurvey {
+    pub(crate) kind: GroupKind,
+    /// The leader, if a quorum follows it.
+    pub(crate) leader: Option<u64>,
+    /// The highest commit index when the survey began.
+    pub(crate) committed: u64,
+    /// Every replica of the cluster, whether or not it is a member of this group yet.
+    pub(crate) replicas: Vec<Respondent>,
+    /// The voters according to the most complete copy. They can include replicas that the cluster has removed.
+    voter_sets: Vec<Vec<u64>>,
+}
+
+impl GroupSurvey {
+    pub(crate) fn new(kind: GroupKind, committed: u64, replicas: Vec<Respondent>) -> GroupSurvey {
+        let mut group = GroupSurvey { kind, leader: None, committed, replicas, voter_sets: Vec::new() };
+        let copy = group.most_complete().and_then(|replica| replica.report.progress());
+        group.voter_sets = copy.map(|progress| progress.voter_sets.clone()).unwrap_or_default();
+        let reports = group.replicas.iter().filter_map(|replica| replica.report.progress());
+        let named = reports.filter_map(|progress| Some((progress.term, progress.leader?))).max();
+        // Followers keep receiving heartbeats from a leader that has lost its quorum, so the leader's report decides.
+        group.leader = named.map(|(_, leader)| leader).filter(|leader| {
+            let own = group.replica(*leader).map(|replica| replica.report.progress());
+            own.is_some_and(|own| own.is_none_or(|progress| progress.leader == Some(*leader)))
+        });
+        group
+    }
+
+    pub(crate) fn replica(&self, node: u64) -> Option<&Respondent> {
+        self.replicas.iter().find(|replica| replica.node == node)
+    }
+
+    /// Returns the replica that has every committed entry that any responding replica has.
+    pub(crate) fn most_complete(&self) -> Option<&Respondent> {
+        let reporting = self.replicas.iter().filter(|replica| replica.report.progress().is_some());
+        reporting.max_by_key(|replica| (replica.last_log(), Reverse(replica.node)))
+    }
+
+    pub(crate) fn lag(&self, replica: &Respondent) -> Option<u64> {
+        Some(self.committed.saturating_sub(replica.report.progress()?.applied))
+    }
+
+    pub(crate) fn role(&self, replica: &Respondent) -> &'static str {
+        if !replica.is_reachable() {
+            "unreachable"
+        } else if self.leader == Some(replica.node) {
+            "leader"
+        } else if self.is_voter(replica.node) {
+            "follower"
+        } else {
+            "learner"
+        }
+    }
+
+    fn is_voter(&self, node: u64) -> bool {
+        self.voter_sets.iter().any(|voters| voters.contains(&node))
+    }
+
+    /// Returns whether the replicas that satisfy `counts` are a majority of every voter set, with `spare` left over.
+    fn has_majority(&self, spare: usize, counts: impl Fn(&Respondent) -> bool) -> bool {
+        let is_majority = |voters: &Vec<u64>| {
+            let counted = voters.iter().filter(|node| self.replica(**node).is_some_and(&counts)).count();
+            counted > voters.len() / 2 + spare
+        };
+        !self.voter_sets.is_empty() && self.voter_sets.iter().all(is_majority)
+    }
+
+    /// Returns whether the running replicas have a leader or can elect one.
+    pub(crate) fn has_quorum(&self) -> bool {
+        let has_candidate = self.most_complete().is_some_and(|replica| self.is_voter(replica.node));
+        self.leader.is_some() || (has_candidate && self.has_majority(0, Respondent::is_reachable))
+    }
+
+    /// Returns why the group has no leader, and the remedy.
+    pub(crate) fn outage(&self) -> Option<String> {
+        if self.leader.is_some() {
+            return None;
+        }
+        let (kind, command) = (self.kind, self.kind.recovery_command());
+        if self.has_quorum() {
+            return Some(format!(
+                "{kind} is electing a leader; if this lasts, check the network between the replicas"
+            ));
+        }
+        let mut causes = self.problems(|replica| replica.report.progress().is_none());
+        if self.voter_sets.is_empty() {
+            causes.insert(0, "no responding replica has a copy".to_owned());
+        }
+        let remedy = if self.replicas.iter().all(Respondent::is_reachable) {
+            format!("run {command}")
+        } else {
+            format!("start the unreachable replicas or, if their data is lost, run {command}")
+        };
+        Some(format!("{kind} has no quorum ({}); {remedy}", causes.join(", ")))
+    }
+
+    /// Returns why the group may not survive the stop of one replica.
+    pub(crate) fn risk_of_stopping(&self) -> Option<String> {
+        let kind = self.kind;
+        if self.leader.is_none() {
+            return Some(format!("{kind} has no leader"));
+        }
+        let is_healthy = |replica: &Respondent| self.is_voter(replica.node) && self.lag(replica) == Some(0);
+        if self.has_majority(1, is_healthy) {
+            return None;
+        }
+        let problems = self.problems(|replica| !is_healthy(replica));
+        let cause = match self.voter_sets.len() {
+            _ if !problems.is_empty() => problems.join(", "),
+            1 => "it has fewer than three replicas".to_owned(),
+            _ => "its membership is changing".to_owned(),
+        };
+        Some(format!("{kind} has no voter to spare ({cause})"))
+    }
+
+    /// Returns why the group may lose its quorum or its data if the cluster removes these replicas.
+    pub(crate) fn risk_of_removing(&self, removed: &[u64]) -> Option<String> {
+        if !self.voter_sets.is_empty() && !removed.iter().any(|node| self.is_voter(*node)) {
+            return None;
+        }
+        if !self.has_quorum() {
+            return self.outage();
+        }
+        // A running replica exits soon after its removal, so a lagging one must not depend on it.
+        let is_running = |node: &u64| self.replica(*node).is_some_and(Respondent::is_reachable);
+        let may_lag = !removed.iter().any(is_running);
+        let is_fit = |replica: &Respondent| {
+            self.is_voter(replica.node)
+                && replica.is_reachable()
+                && (may_lag || self.lag(replica).is_none_or(|lag| lag == 0))
+        };
+        let keeps_majority = |voters: &Vec<u64>| {
+            let kept: Vec<_> = voters.iter().filter(|node| !removed.contains(node)).collect();
+            kept.iter().filter(|node| self.replica(***node).is_some_and(is_fit)).count() > kept.len() / 2
+        };
+        if !self.voter_sets.is_empty() && self.voter_sets.iter().all(keeps_majority) {
+            return None;
+        }
+        let problems = self.problems(|replica| !removed.contains(&replica.node) && !is_fit(replica));
+        Some(format!(
+            "the remaining replicas would not be a quorum of {} ({}); wait until they have caught up",
+            self.kind,
+            problems.join(", ")
+        ))
+    }
+
+    /// Describes the replicas that satisfy `is_relevant`, and the voters that no longer exist.
+    fn problems(&self, is_relevant: impl Fn(&Respondent) -> bool) -> Vec<String> {
+        let describe = |replica: &Respondent| {
+            let problem = match &replica.report {
+                Report::Unreachable => "is unreachable".to_owned(),
+                Report::OldRelease => "runs a release that does not report its progress".to_owned(),
+                Report::Starting => "is starting".to_owned(),
+                Report::Progress(_) if !self.is_voter(replica.node) => "is not a voter yet".to_owned(),
+                Report::Progress(_) => format!("is {} entries behind", self.lag(replica).unwrap_or_default()),
+            };
+            format!("{} {problem}", replica.name)
+        };
+        let gone: BTreeSet<_> =
+            self.voter_sets.iter().flatten().filter(|node| self.replica(**node).is_none()).collect();
+        let gone = gone.into_iter().map(|node| format!("voter {node} was removed or replaced"));
+        self.replicas.iter().filter(|replica| is_relevant(replica)).map(describe).chain(gone).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(index: u64, leader: Option<u64>, voter_sets: &[&[u64]]) -> Report {
+        let voter_sets = voter_sets.iter().map(|voters| voters.to_vec()).collect();
+        Report::Progress(Progress {
+            leader,
+            term: 1,
+            applied: index,
+            committed: index,
+            last_log: (1, index),
+            voter_sets,
+        })
+    }
+
+    fn empty() -> Report {
+        Report::Progress(Progress::default())
+    }
+
+    /// Numbers the replicas from 1. The commit index is 9.
+    fn group<const N: usize>(reports: [Report; N]) -> GroupSurvey {
+        let replica = |(node, report)| Respondent { node, name: format!("r{node}"), report };
+        GroupSurvey::new(GroupKind::Messages, 9, (1..).zip(reports).map(replica).collect())
+    }
+
+    #[track_caller]
+    fn assert_mentions(text: Option<String>, part: &str) {
+        let text = text.expect("a reason");
+        assert!(text.contains(part), "{text}");
+    }
+
+    #[test]
+    fn stopping_is_safe_only_with_a_caught_up_voter_to_spare() {
+        let voter = |index| at(index, Some(1), &[&[1, 2, 3]]);
+        assert_eq!(group([voter(9), voter(9), voter(9)]).risk_of_stopping(), None);
+        for (third, reason) in [
+            (voter(4), "r3 is 5 entries behind"),
+            (Report::Unreachable, "r3 is unreachable"),
+            (Report::OldRelease, "r3 runs a release"),
+        ] {
+            assert_mentions(group([voter(9), voter(9), third]).risk_of_stopping(), reason);
+        }
+        let joint = || at(9, Some(1), &[&[1, 2], &[1, 2, 3]]);
+        assert_mentions(group([joint(), joint(), joint()]).risk_of_stopping(), "membership is changing");
+        assert_mentions(group([at(9, Some(1), &[&[1]])]).risk_of_stopping(), "fewer than three");
+    }
+
+    #[test]
+    fn a_leader_without_a_quorum_is_an_outage_although_a_learner_hears_it() {
+        let lost = group([at(9, None, &[&[1, 7]]), at(3, Some(1), &[&[1]])]);
+        assert!(lost.leader.is_none() && !lost.has_quorum());
+        assert_mentions(
+            lost.outage(),
+            "(voter 7 was removed or replaced); run `revoqctl cluster recover-messages`",
+        );
+        assert_eq!(lost.most_complete().map(|replica| replica.node), Some(1));
+        assert_mentions(group([empty(), empty()]).outage(), "no responding replica has a copy");
+        let voter = || at(9, None, &[&[1, 2, 3]]);
+        assert_mentions(group([voter(), voter(), Report::Unreachable]).outage(), "electing");
+    }
+
+    #[test]
+    fn the_last_copy_cannot_be_removed() {
+        let alone = group([at(9, Some(1), &[&[1]]), empty()]);
+        assert_mentions(alone.risk_of_removing(&[1]), "r2 is not a voter yet");
+        assert_eq!(alone.risk_of_removing(&[2]), None);
+        assert_mentions(group([Report::Unreachable, empty()]).risk_of_removing(&[1]), "r1 is unreachable");
+        let voter = |index| at(index, Some(1), &[&[1, 2, 3]]);
+        assert_mentions(group([voter(9), voter(9), voter(4)]).risk_of_removing(&[1]), "5 entries behind");
+        let degraded = group([voter(9), voter(4), Report::Unreachable]);
+        assert_eq!(degraded.risk_of_removing(&[3]), None);
+        assert_mentions(degraded.risk_of_removing(&[2]), "r3 is unreachable");
+    }
+}
