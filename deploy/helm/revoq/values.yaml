@@ -102,7 +102,7 @@ backup:
   # How often a run also writes a full backup, and how many of those are kept.
   every: 24h
   keep: 7
-  # Includes persistent sessions, their subscriptions and retained messages in full backups.
+  # Includes persistent sessions, queued messages and retained messages in full backups.
   messages: false
 
 # The pods of the resize hook, the backup CronJob and `helm test`.
