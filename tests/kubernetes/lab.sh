@@ -41,3 +41,18 @@ load_image() {
   deploy/container/build --programs "$1" --name "localhost/revoq:$2" --out "$work/revoq.tar"
   timeout 120 "$KUBE_LAB/cluster" load-image "$work/revoq.tar"
 }
+
+is_pod_ready() { [ "$(kubectl get pod "$1" -o jsonpath='{.status.conditions[?(@.type == "Ready")].status}')" = True ]; }
+
+# replace_volume POD: deletes a replica's claim and pod, and waits until it has a new claim.
+replace_volume() {
+  local old
+  old=$(kubectl get pvc "data-$1" -o jsonpath='{.metadata.uid}')
+  kubectl delete pvc "data-$1" --wait=false
+  kubectl delete pod "$1"
+  within 120 "$1 has a new claim" has_other_claim "$1" "$old"
+}
+has_other_claim() {
+  local claim
+  claim=$(kubectl get pvc "data-$1" -o jsonpath='{.metadata.uid}') && [ "$claim" != "$2" ]
+}
