@@ -5,14 +5,14 @@
 # Fails if there is none.
 find_helm() {
   local environment=$PWD/target/helm
-  HELM=${HELM:-$(command -v helm || echo "$environment/bin/helm")}
+  HELM=${HELM:-$(type -P helm || echo "$environment/bin/helm")}
   if [ ! -x "$HELM" ] && [ "$HELM" = "$environment/bin/helm" ] && command -v micromamba >/dev/null; then
     say "installing Helm into $environment"
     rm -rf "$environment"
     micromamba create --quiet --yes --prefix "$environment" --channel conda-forge 'kubernetes-helm=4' >/dev/null || return
   fi
   export HELM
-  command -v "$HELM" >/dev/null
+  type -P "$HELM" >/dev/null
 }
 
 # The files of the cluster that lab.sh runs.
