@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::Lab;
+use revoq_tests::process::{binary, run};
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,5 +108,25 @@ async fn policy_warnings_name_the_lines_of_the_file() -> Result<()> {
     let done = lab.revoqctl(&["policy", "apply", "own-topics"]).await?;
     ensure!(done.code == 0 && !done.err.contains("Warning"), "{done:?}");
     lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_binary_prints_its_version_and_commit() -> Result<()> {
+    let is_in_git = async |revision: &str| {
+        let found = run("git", ["-C", env!("CARGO_MANIFEST_DIR"), "cat-file", "-e", revision]).await;
+        found.is_ok_and(|found| found.code == 0)
+    };
+    for name in ["revoqctl", "revoq-broker", "revoq-control", "revoq-local"] {
+        let done = run(binary(name)?, ["--version"]).await?;
+        let rest = done.out.strip_prefix(&format!("{name} {} (", env!("CARGO_PKG_VERSION")));
+        let commit = rest.and_then(|rest| rest.strip_suffix(")\n")).with_context(|| format!("{done:?}"))?;
+        let is_right = match option_env!("REVOQ_COMMIT").filter(|commit| !commit.is_empty()) {
+            Some(configured) => commit == configured,
+            None if is_in_git("HEAD").await => is_in_git(commit).await,
+            None => commit == "unknown",
+        };
+        ensure!(done.code == 0 && is_right, "{done:?}");
+    }
     Ok(())
 }

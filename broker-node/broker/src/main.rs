@@ -21,7 +21,7 @@ fn main() -> ExitCode {
     }
     let config = match Config::from_command_line(std::env::args_os()) {
         Ok(config) => config,
-        Err(Error::CommandLine(error)) => error.exit(),
+        Err(Error::CommandLine(error)) => revoq_process::version::exit(&error, revoq_process::commit!()),
         Err(error) => {
             tracing::error!("{error}");
             return ExitCode::from(2);

@@ -5,7 +5,8 @@ use clap::Parser as _;
 use revoq_admin::cli::Cli;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::try_parse()
+        .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,

@@ -17,7 +17,8 @@ const UNFINISHED: Duration = Duration::from_secs(1);
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::try_parse()
+        .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     match run(&args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -50,7 +50,8 @@ struct Arguments {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let arguments = Arguments::try_parse()
+        .unwrap_or_else(|error| revoq_process::version::exit(&error, revoq_process::commit!()));
     revoq_process::logging::init(&std::env::var("RUST_LOG").unwrap_or_default()).context("RUST_LOG")?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
