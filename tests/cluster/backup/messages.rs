@@ -142,12 +142,23 @@ async fn back_up_through_a_stalled_pipe(fleet: &Fleet, path: &Path) -> Result<()
 async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
     let count = if is_long() { 20_000 } else { 40 };
     let payload = |n: usize| format!("{n:>10}").repeat(50_000);
-    let fleet = start(Plan { is_told: true, settings: Vec::new(), ..single() }).await?;
+    let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "33554432")];
+    let fleet = start(Plan { is_told: true, settings: Vec::new(), broker_environment, ..single() }).await?;
+    if is_long() {
+        succeed(&fleet, "setting set quota_total_bytes 16GiB").await?;
+    }
     let reader = subscribe_offline(&fleet, "reader", "bulk").await?;
-    let mut publisher = fleet.connect(0, &fleet.issue("publisher").await?, "publisher").await?;
+    let (device, largest) = (fleet.issue("publisher").await?, "x".repeat(16 * 1024 * 1024));
+    let mut publisher = resume(&fleet, &device).await?;
     for n in 0..count {
         publisher.publish_acknowledged("bulk", &payload(n)).await?;
     }
+    // The cluster enables large messages shortly after its start.
+    until("the largest message is retained", RESTORES_WITHIN, || async {
+        let mut publisher = resume(&fleet, &device).await?;
+        Ok(retain(&mut publisher, "largest", &largest).await.ok())
+    })
+    .await?;
     let backup = fleet.folder().join("large.backup");
     in_bounded_memory(&fleet, back_up_through_a_stalled_pipe(&fleet, &backup)).await?;
     fleet.broker_process(0).kill().await?;
@@ -170,7 +181,8 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
     for n in 0..count {
         expect_message(&mut reader, &payload(n)).await?;
     }
-    Ok(())
+    reader.subscribe("largest").await?;
+    expect_message(&mut reader, &largest).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

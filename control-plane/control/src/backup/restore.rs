@@ -21,6 +21,7 @@ use crate::data::{DataFolder, Member};
 use crate::error::Error;
 use crate::founding::{Issued, Roster};
 use crate::memory::MemoryBudget;
+use crate::messages::INDEXES_PER_MS;
 use crate::replica::GROUP;
 use crate::seal::KeyEncryptionKey;
 use crate::signer::{ClusterAuthority, ClusterRole, FileSigner};
@@ -32,9 +33,6 @@ pub(crate) const AWAITS_REPLAY: &str = "the cluster was restored from a backup, 
 
 /// The restored credential log skips this many revisions, so that it starts above the lost one.
 const REVISIONS_SKIPPED: u64 = 1_000_000_000;
-/// Like a recovered message log, a restored one starts at the time in ms multiplied by this. No log grows that
-/// fast, so it starts above the lost log however old the backup is.
-const MESSAGE_INDEXES_PER_MS: u64 = 64;
 
 /// Fills the data directory of the first replica. Returns `member` with its node number and cluster name.
 pub(crate) async fn restore(
@@ -61,7 +59,8 @@ pub(crate) async fn restore(
 
     if let Some(applied) = summary.messages {
         // Sessions keep their holders. The leader finds those processes lost, as after any crash.
-        let index = (now.max(summary.header.time).0 * MESSAGE_INDEXES_PER_MS).max(applied + 1);
+        // Like a recovered log, this one starts above the lost one however old the backup is.
+        let index = (now.max(summary.header.time).0 * INDEXES_PER_MS).max(applied + 1);
         let beginning =
             Beginning { index, node: member.node, address: member.address.clone(), writes: Vec::new() };
         let store = Store::open_with(data.messages(), memory.message_store())?;
