@@ -117,11 +117,10 @@ impl Command {
                 | Command::Node(_)
                 | Command::Console
                 | Command::Tenant(_)
-                | Command::Setting(_)
                 | Command::Audit(audit::Command::Verify(_) | audit::Command::Replay(_))
                 | Command::Watch(_)
                 | Command::Completion(_)
-        )
+        ) || matches!(self, Command::Setting(setting) if !setting.applies_to_tenants())
     }
 }
 

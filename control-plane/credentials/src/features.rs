@@ -53,11 +53,13 @@ pub enum Feature {
     WillAuthorization,
     /// The message log finds an offline member of a shared subscription among any number of former members.
     MemberSearch,
+    /// The message log enforces configurable quotas, and evicts from the queues that are not being consumed.
+    Quotas,
 }
 
 impl Feature {
     /// All that this program knows.
-    pub const ALL: [Feature; 17] = [
+    pub const ALL: [Feature; 18] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
         Feature::TenantAdministrators,
@@ -75,6 +77,7 @@ impl Feature {
         Feature::TenantScope,
         Feature::WillAuthorization,
         Feature::MemberSearch,
+        Feature::Quotas,
     ];
 
     /// Its name in rows, between nodes and for people.
@@ -97,6 +100,7 @@ impl Feature {
             Feature::TenantScope => "tenant-scope",
             Feature::WillAuthorization => "will-authorization",
             Feature::MemberSearch => "member-search",
+            Feature::Quotas => "quotas",
         }
     }
 }
@@ -147,6 +151,7 @@ impl Operation {
                 Some(Feature::TenantScope)
             }
             Operation::SetSetting { key, .. } => settings::feature(key),
+            Operation::SetQuota { .. } => Some(Feature::Quotas),
             Operation::WithholdPayloads { .. } => Some(Feature::WithheldPayloads),
             Operation::AddToken { .. } | Operation::Transition { selector: Selector::Token(_), .. } => {
                 Some(Feature::Login)

@@ -42,6 +42,7 @@
 //! | `dh` | | the pruning horizon |
 //! | `rp` | | progress of the repair of released data |
 //! | `se` | key | value |
+//! | `qu` | tenant (empty: the cluster) | [`QuotaSettings`](crate::settings::quota::QuotaSettings) |
 //! | `fe` | feature | the revision that put it in use |
 //! | `no` | node | [`Node`](crate::Node) |
 //! | `nf` | fingerprint | node |
@@ -417,6 +418,12 @@ pub(crate) fn repair() -> Vec<u8> {
 
 pub(crate) fn setting(key: &str) -> Vec<u8> {
     Key::of(b"se").text(key).end()
+}
+
+pub(crate) const QUOTAS: [u8; 2] = *b"qu";
+
+pub(crate) fn quota(tenant: Option<&TenantName>) -> Vec<u8> {
+    Key::of(&QUOTAS).text(tenant.map_or("", TenantName::as_str)).end()
 }
 
 pub(crate) const FEATURES: [u8; 2] = *b"fe";

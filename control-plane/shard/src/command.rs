@@ -1,8 +1,9 @@
 //! Commands that change the state of the message log.
 
 use minicbor::{Decode, Encode};
+use revoq_credentials::settings::quota::QuotaSettings;
 
-use crate::{Position, Process};
+use crate::{Position, Process, Quotas};
 
 /// The maximum number of shared subscriptions in one command.
 pub const GROUPS_MAX: usize = 16;
@@ -12,6 +13,9 @@ pub const FETCHED_MAX: usize = 32;
 
 /// The maximum number of will decisions in one command.
 pub const WILLS_MAX: usize = 1000;
+
+/// The maximum number of queues in one [`Evict`].
+pub const EVICTED_QUEUES_MAX: usize = 256;
 
 /// The owner of a session. Client IDs are scoped to a device: another device that uses the same ID has a
 /// separate session.
@@ -159,7 +163,42 @@ pub enum Command<'b> {
     /// From the leader: publish or drop pending wills, at most [`WILLS_MAX`].
     #[n(20)]
     DecideWills(#[n(0)] Vec<WillDecision>),
+    /// From the leader: apply these limits instead of those in each [`crate::Entry`]. Needs [`Rule::Quotas`].
+    #[n(21)]
+    SetQuotas(#[n(0)] Quotas),
+    /// From the leader: replace a tenant's own quota settings. Needs [`Rule::Quotas`].
+    #[n(22)]
+    SetTenantQuota {
+        /// The name of the tenant.
+        #[b(0)]
+        tenant: &'b str,
+        /// The values that differ from the cluster's.
+        #[n(1)]
+        settings: QuotaSettings,
+    },
+    /// From the leader: evict the oldest messages of these queues, until their tenant is within its quota.
+    #[n(23)]
+    Evict(#[n(0)] Evict),
 }
+
+/// See [`Command::Evict`].
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Evict {
+    /// The name of the tenant.
+    #[n(0)]
+    pub tenant: String,
+    /// A queue of at most this size loses nothing more.
+    #[n(1)]
+    pub keep_bytes: u64,
+    /// The queues, at most [`EVICTED_QUEUES_MAX`].
+    #[n(2)]
+    pub queues: Vec<QueueId>,
+}
+
+/// Identifies a queue within its tenant.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(transparent)]
+pub struct QueueId(#[cbor(n(0), with = "minicbor::bytes")] pub(crate) Vec<u8>);
 
 /// A change to what existing commands do. It takes effect at [`Command::Enable`], so that all replicas switch at the same position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -171,6 +210,9 @@ pub enum Rule {
     /// The search for a member of a shared subscription skips any number of former members.
     #[n(1)]
     SearchAllMembers = 1,
+    /// From the first [`Command::SetQuotas`] on, queues are accounted in bytes and [`crate::quota`] applies.
+    #[n(2)]
+    Quotas = 2,
 }
 
 /// See [`Command::DecideWills`].

@@ -72,6 +72,15 @@ pub enum Effect {
     WillPending(Position),
     /// These wills are no longer pending.
     WillsDecided(Vec<Position>),
+    /// The entry dropped messages of a tenant because of a quota or low disk space.
+    Dropped {
+        /// The name of the tenant.
+        tenant: String,
+        /// The number of messages evicted, counted once for each queue.
+        evicted: u64,
+        /// The number of messages that were not queued or not retained.
+        rejected: u64,
+    },
     /// A will was published to persistent sessions. A broker node must publish it to all other subscribers.
     Will {
         /// The name of the tenant.
@@ -129,7 +138,7 @@ pub enum Outcome {
     /// Another connection now holds the session.
     #[n(6)]
     TakenOver,
-    /// A tenant limit was reached.
+    /// A tenant limit was reached, or a replica is low on disk space.
     #[n(7)]
     Full,
     /// The command had no effect: it is invalid, or unknown to this release.

@@ -15,7 +15,8 @@ pub struct Process {
     pub incarnation: [u8; 16],
 }
 
-/// Per-tenant limits. The leader includes them in each entry, so that all replicas apply the same values.
+/// The per-tenant limits until the first [`Command::SetQuotas`]. The leader includes them in each entry, so that
+/// all replicas apply the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Limits {
     /// The maximum number of queued messages per topic filter. Beyond it, the oldest are dropped.

@@ -13,7 +13,8 @@
 //! | `C` | group | [`GroupRow`](crate::records::GroupRow) |
 //! | `B` | group, queue number | [`crate::records::FilterRow`] of a member |
 //! | `Y` | group, queue number | empty; the member is connected |
-//! | `Q` | filter number, position | the number of messages enqueued before this one |
+//! | `T` | session, filter | [`crate::records::FilterRow`] of the retained messages read for a subscription |
+//! | `Q` | filter number, position | the messages and bytes enqueued before this one, and the time: see [`crate::backlog`] |
 //! | `M` | position | [`MessageRow`](crate::records::MessageRow) |
 //! | `G` | filter number | empty; the filter has no subscribers left, and its queue must be emptied |
 //! | `R` | topic, with zero bytes for slashes | [`crate::records::RetainedRow`] |
@@ -30,6 +31,9 @@
 //! | `J` | position | [`PendingWillRow`](crate::records::PendingWillRow) |
 //! | `O` | session key | the position of the client's latest pending will |
 //! | `E` | [`Rule`] | empty; the rule is enabled |
+//! | `Q` | | [`Quotas`](crate::Quotas) |
+//! | `U` | tenant | its own quota settings |
+//! | `R` | node | [`RejectionsRow`](crate::records::RejectionsRow) |
 //! | `Z` | fingerprint | [`PurgedRow`](crate::records::PurgedRow) |
 
 use revoq_rows::ReadError;
@@ -168,6 +172,24 @@ pub(crate) fn queue(tenant: &str, filter: Position) -> Vec<u8> {
     of_tenant(tenant, b'Q', &[&number(filter)])
 }
 
+pub(crate) fn fetched(tenant: &str, session: Position, filter: &str) -> Vec<u8> {
+    of_tenant(tenant, b'T', &[&number(session), filter.as_bytes()])
+}
+
+/// The tables whose rows describe a queue.
+const QUEUE_TABLES: [u8; 3] = *b"BFT";
+
+/// The prefixes of a tenant's queue rows.
+pub(crate) fn queue_tables(tenant: &str) -> [Vec<u8>; 3] {
+    QUEUE_TABLES.map(|table| of_tenant(tenant, table, &[]))
+}
+
+/// Returns the key of a queue row from the part after the tenant, if that is valid.
+pub(crate) fn of_queue(tenant: &str, id: &[u8]) -> Option<Vec<u8>> {
+    let (table, rest) = id.split_first()?;
+    (is_tenant(tenant) && QUEUE_TABLES.contains(table)).then(|| of_tenant(tenant, *table, &[rest]))
+}
+
 pub(crate) fn message(tenant: &str, position: Position) -> Vec<u8> {
     of_tenant(tenant, b'M', &[&number(position)])
 }
@@ -271,6 +293,18 @@ pub(crate) fn latest_pending_will(client: &Client<'_>) -> Vec<u8> {
 
 pub(crate) fn enabled(rule: Rule) -> Vec<u8> {
     of_tenant("", b'E', &[&[rule as u8]])
+}
+
+pub(crate) fn quotas() -> Vec<u8> {
+    of_tenant("", b'Q', &[])
+}
+
+pub(crate) fn quota_settings(tenant: &str) -> Vec<u8> {
+    of_tenant("", b'U', &[tenant.as_bytes()])
+}
+
+pub(crate) fn rejections(node: u64) -> Vec<u8> {
+    of_tenant("", b'R', &[&node.to_be_bytes()])
 }
 
 pub(crate) fn purged(fingerprint: &Fingerprint) -> Vec<u8> {

@@ -17,6 +17,7 @@
 //! its filters, merged by [`Position`]. An offline session therefore has no per-message cost.
 
 mod apply;
+mod backlog;
 mod command;
 mod cursor;
 mod effect;
@@ -26,6 +27,7 @@ pub mod leader;
 mod line;
 mod position;
 pub mod query;
+pub mod quota;
 mod records;
 mod topics;
 mod transaction;
@@ -33,12 +35,14 @@ mod wire;
 
 pub use apply::{Applied, apply};
 pub use command::{
-    Claim, Client, Command, Detach, Discard, Exchange, FETCHED_MAX, Fetch, Fingerprint, GROUPS_MAX, Publish,
-    Purge, Rule, Session, Share, Stands, Subscribe, Sweep, WILLS_MAX, Will, WillCheck, WillDecision,
+    Claim, Client, Command, Detach, Discard, EVICTED_QUEUES_MAX, Evict, Exchange, FETCHED_MAX, Fetch,
+    Fingerprint, GROUPS_MAX, Publish, Purge, QueueId, Rule, Session, Share, Stands, Subscribe, Sweep,
+    WILLS_MAX, Will, WillCheck, WillDecision,
 };
 pub use cursor::Cursor;
 pub use effect::{Effect, Outcome};
 pub use entry::{Batch, Entry, Limits, Process};
-pub use line::{COMMAND_BYTES_MAX, Heard, Line, NOTHING};
+pub use line::{COMMAND_BYTES_MAX, COMMAND_BYTES_PORTABLE, Heard, Line, NOTHING};
 pub use position::{PLACES, Position};
+pub use quota::{Quota, Quotas};
 pub use wire::{Down, Items, Up};

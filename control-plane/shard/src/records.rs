@@ -124,6 +124,19 @@ pub(crate) struct ProgressRow {
     /// connection first does.
     #[n(5)]
     pub(crate) before: Option<Position>,
+    /// Recorded under [`Rule::Quotas`](crate::Rule::Quotas).
+    #[n(6)]
+    pub(crate) activity: Option<Activity>,
+}
+
+/// Whether a persistent session consumes its messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Activity {
+    #[n(0)]
+    Offline,
+    /// When the client connected or last finished a message, in ms.
+    #[n(1)]
+    At(#[n(0)] u64),
 }
 
 /// A subscription of a persistent session.
@@ -147,6 +160,9 @@ pub(crate) struct SubscriptionRow {
     /// The queue of the retained messages that were read, if there were any.
     #[n(5)]
     pub(crate) fetched: Option<Position>,
+    /// The messages that the queue had evicted and rejected before the session subscribed, if any.
+    #[n(6)]
+    pub(crate) drops_before: Option<(u64, u64)>,
 }
 
 /// A shared subscription with persistent members.
@@ -169,7 +185,8 @@ pub(crate) struct GroupRow {
     pub(crate) passing_on: Option<Position>,
 }
 
-/// A queue: either of a filter with persistent subscribers, or of one member of a shared subscription.
+/// A queue: of a filter with persistent subscribers, of one member of a shared subscription, or of the retained
+/// messages read for a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FilterRow {
     /// The number of the queue. A filter gets a new number if it is subscribed to again after its last
@@ -192,6 +209,43 @@ pub(crate) struct FilterRow {
     /// The number of messages enqueued before `first`.
     #[n(5)]
     pub(crate) before: u64,
+    /// Added at the first use of the queue under [`Rule::Quotas`](crate::Rule::Quotas).
+    #[n(6)]
+    pub(crate) tally: Option<Tally>,
+}
+
+/// The byte counts and drops of a queue. See [`crate::backlog`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Tally {
+    /// The total bytes ever charged to the queue.
+    #[n(0)]
+    pub(crate) bytes: u64,
+    /// The bytes charged before [`FilterRow::first`].
+    #[n(1)]
+    pub(crate) bytes_before: u64,
+    /// The number of messages enqueued before bytes were counted.
+    #[n(2)]
+    pub(crate) uncounted: u64,
+    /// The estimated bytes of each of those messages.
+    #[n(3)]
+    pub(crate) estimate: u64,
+    #[n(4)]
+    pub(crate) evicted: u64,
+    #[n(5)]
+    pub(crate) rejected: u64,
+}
+
+/// The sequence numbers of the recently rejected publishes of a broker process.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct RejectionsRow {
+    #[n(0)]
+    pub(crate) process: Process,
+    /// Inclusive ranges, in order.
+    #[n(1)]
+    pub(crate) runs: Vec<(u64, u64)>,
+    /// Rejections up to this number are no longer listed.
+    #[n(2)]
+    pub(crate) forgotten: u64,
 }
 
 /// A queued message.

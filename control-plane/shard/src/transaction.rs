@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
+use revoq_credentials::settings::quota::QuotaSettings;
 use revoq_rows::{Pending, ReadError, Reader, Rows, Write, decode_row};
 
+use crate::apply::Budget;
 use crate::entry::{Entry, Limits};
 use crate::keys;
-use crate::records::{ShapesRow, Sums};
-use crate::{Effect, PLACES, Position, Rule};
+use crate::records::{Activity, ShapesRow, Sums};
+use crate::{Effect, PLACES, Position, Quota, Quotas, Rule};
 
 pub(crate) struct Transaction<'a> {
     reader: &'a dyn Reader,
@@ -20,6 +22,10 @@ pub(crate) struct Transaction<'a> {
     place: u64,
     pub(crate) time: u64,
     pub(crate) limits: Limits,
+    /// The limits that replace `limits`, as stored and as changed by this entry.
+    stored_quotas: Option<Quotas>,
+    quotas: Option<Quotas>,
+    pub(crate) eviction_budget: Budget,
     pub(crate) effects: Vec<Effect>,
     /// A per-tenant cache of the rows that almost every command reads. They are written with the other rows.
     tenants: BTreeMap<String, Tenant>,
@@ -31,11 +37,21 @@ pub(crate) struct Tenant {
     pub(crate) sums: Sums,
     pub(crate) shapes: ShapesRow,
     has_new_shapes: bool,
+    /// Read at first use.
+    settings: Option<QuotaSettings>,
+    /// The drops of this entry.
+    evicted: u64,
+    rejected: u64,
 }
 
 impl<'a> Transaction<'a> {
-    pub(crate) fn new(reader: &'a dyn Reader, index: u64, entry: &Entry<'_>) -> Transaction<'a> {
-        Transaction {
+    pub(crate) fn new(
+        reader: &'a dyn Reader,
+        index: u64,
+        entry: &Entry<'_>,
+    ) -> Result<Transaction<'a>, ReadError> {
+        let quotas = crate::query::quotas(reader)?;
+        Ok(Transaction {
             reader,
             pending: Pending::default(),
             buffer: Vec::new(),
@@ -43,9 +59,12 @@ impl<'a> Transaction<'a> {
             place: 0,
             time: entry.time,
             limits: entry.limits,
+            stored_quotas: quotas,
+            quotas,
+            eviction_budget: Budget::FULL,
             effects: Vec::new(),
             tenants: BTreeMap::new(),
-        }
+        })
     }
 
     /// How many positions are left.
@@ -107,7 +126,7 @@ impl<'a> Transaction<'a> {
         if !self.tenants.contains_key(name) {
             let sums = self.row(&keys::sums(name))?.unwrap_or_default();
             let shapes = self.row(&keys::shapes(name))?.unwrap_or_default();
-            self.tenants.insert(name.to_owned(), Tenant { sums, shapes, has_new_shapes: false });
+            self.tenants.insert(name.to_owned(), Tenant { sums, shapes, ..Tenant::default() });
         }
         Ok(self.tenants.get_mut(name).expect("it was put there"))
     }
@@ -115,6 +134,73 @@ impl<'a> Transaction<'a> {
     /// Returns a tenant's usage counters. The caller must update them with every row that they count.
     pub(crate) fn sums(&mut self, tenant: &str) -> Result<&mut Sums, ReadError> {
         Ok(&mut self.tenant(tenant)?.sums)
+    }
+
+    /// Whether quotas are in force, instead of [`Transaction::limits`].
+    pub(crate) fn has_quotas(&self) -> bool {
+        self.quotas.is_some()
+    }
+
+    pub(crate) fn set_quotas(&mut self, quotas: Quotas) {
+        self.quotas = Some(quotas);
+    }
+
+    pub(crate) fn set_quota_settings(&mut self, tenant: &str, settings: QuotaSettings) {
+        if let Some(cached) = self.tenants.get_mut(tenant) {
+            cached.settings = Some(settings);
+        }
+        if settings == QuotaSettings::default() {
+            self.delete(keys::quota_settings(tenant));
+        } else {
+            self.put(keys::quota_settings(tenant), &settings);
+        }
+    }
+
+    /// Returns a tenant's limits, if quotas are in force.
+    pub(crate) fn quota(&mut self, name: &str) -> Result<Option<Quota>, ReadError> {
+        let Some(quotas) = self.quotas else { return Ok(None) };
+        if let Tenant { settings: Some(settings), sums, .. } = self.tenant(name)? {
+            return Ok(Some(quotas.of(settings, sums)));
+        }
+        let settings = self.row(&keys::quota_settings(name))?.unwrap_or_default();
+        let tenant = self.tenant(name)?;
+        Ok(Some(quotas.of(tenant.settings.insert(settings), &tenant.sums)))
+    }
+
+    /// Whether the replicas have room for `bytes` more, if they may go `overdraft` bytes beyond it.
+    pub(crate) fn fits_on_disk(&self, bytes: u64, overdraft: i64) -> bool {
+        self.quotas.is_none_or(|quotas| quotas.disk_room.saturating_sub_unsigned(bytes) >= -overdraft)
+    }
+
+    /// Accounts for the disk space of a stored message.
+    pub(crate) fn take_room(&mut self, bytes: u64) {
+        if let Some(quotas) = &mut self.quotas {
+            quotas.disk_room = quotas.disk_room.saturating_sub_unsigned(bytes);
+        }
+    }
+
+    /// Accounts for the disk space of a deleted message.
+    pub(crate) fn free_room(&mut self, bytes: u64) {
+        if let Some(quotas) = &mut self.quotas {
+            quotas.disk_room = quotas.disk_room.saturating_add_unsigned(bytes);
+        }
+    }
+
+    pub(crate) fn count_evicted(&mut self, tenant: &str) -> Result<(), ReadError> {
+        let tenant = self.tenant(tenant)?;
+        (tenant.evicted, tenant.sums.dropped) = (tenant.evicted + 1, tenant.sums.dropped + 1);
+        Ok(())
+    }
+
+    pub(crate) fn count_rejected(&mut self, tenant: &str) -> Result<(), ReadError> {
+        let tenant = self.tenant(tenant)?;
+        (tenant.rejected, tenant.sums.dropped) = (tenant.rejected + 1, tenant.sums.dropped + 1);
+        Ok(())
+    }
+
+    /// The activity to record for a session that is connected and consuming now.
+    pub(crate) fn activity(&self) -> Option<Activity> {
+        self.has_quotas().then_some(Activity::At(self.time))
     }
 
     /// The shapes of the filters of a tenant.
@@ -148,6 +234,13 @@ impl<'a> Transaction<'a> {
             if tenant.has_new_shapes {
                 self.put(keys::shapes(&name), &tenant.shapes);
             }
+            let Tenant { evicted, rejected, .. } = tenant;
+            if evicted + rejected > 0 {
+                self.effects.push(Effect::Dropped { tenant: name, evicted, rejected });
+            }
+        }
+        if let Some(quotas) = self.quotas.filter(|_| self.quotas != self.stored_quotas) {
+            self.put(keys::quotas(), &quotas);
         }
         (self.pending.into_writes().collect(), self.effects)
     }

@@ -36,6 +36,10 @@ pub struct KeptSession {
     pub oldest: Timestamp,
     /// Why they wait.
     pub why: String,
+    /// Messages evicted from its queues since it subscribed.
+    pub messages_evicted: u64,
+    /// Messages that its queues have rejected since it subscribed.
+    pub messages_rejected: u64,
     /// Of the oldest, when this was read.
     #[serde(skip)]
     pub oldest_age_ms: u64,
@@ -72,6 +76,8 @@ impl KeptSession {
             more_waiting: wire.has_more,
             oldest: wire.oldest_ms.into(),
             why: wire.why,
+            messages_evicted: wire.evicted,
+            messages_rejected: wire.rejected,
             oldest_age_ms: time_ms.saturating_sub(wire.oldest_ms),
         }
     }
@@ -85,6 +91,12 @@ impl KeptSession {
             Some(device) => format!("client {client_id} of device {tenant}/{device}"),
             None => format!("client {client_id} (tenant {tenant}, no credential)"),
         }
+    }
+
+    /// Whether its queues have lost messages to a quota.
+    #[must_use]
+    pub fn has_drops(&self) -> bool {
+        self.messages_evicted > 0 || self.messages_rejected > 0
     }
 
     fn waiting(&self) -> String {
@@ -133,6 +145,10 @@ impl View for KeptSession {
         if self.messages_waiting > 0 {
             fields.push(("the oldest for", time_span(self.oldest_age_ms)));
             fields.push(("because", self.why.clone()));
+        }
+        if self.has_drops() {
+            let dropped = format!("{} evicted, {} rejected", self.messages_evicted, self.messages_rejected);
+            fields.push(("dropped", dropped));
         }
         fields
     }

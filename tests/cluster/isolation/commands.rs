@@ -50,6 +50,7 @@ async fn the_flag_and_the_variable_limit_commands_that_name_no_tenant() -> Resul
         ("administrator issue olga --role operator".to_owned(), 0),
         ("access remove ci".to_owned(), 0),
         ("session list --tenant acne".to_owned(), 3),
+        ("setting set quota_sessions 5".to_owned(), 0),
         ("setting get lease".to_owned(), 0),
         ("setting set anonymous allow --tenant acme".to_owned(), 2),
     ] {
@@ -74,6 +75,8 @@ async fn a_tenants_administrator_need_not_name_it() -> Result<()> {
         "device reactivate pump",
         "policy apply own-topics",
         "topic-map set thingsboard",
+        "setting set quota_overflow reject",
+        "session queues",
         "message publish commands stop",
         "access create ci --role operator",
         "administrator issue otto --role auditor",
@@ -81,6 +84,8 @@ async fn a_tenants_administrator_need_not_name_it() -> Result<()> {
         let done = run(&lab, "", &format!("--context ./olga.toml {line}")).await?;
         ensure!(done.code == 0, "{line}: {done:?}");
     }
+    let raised = run(&lab, "", "--context ./olga.toml setting set quota_queue_bytes 1TiB").await?;
+    ensure!(raised.err.contains("an administrator of the whole cluster"), "{raised:?}");
     ensure!(tenants(&lab, "", "--context ./olga.toml device list").await? == [ACME]);
     ensure!(
         tenants(&lab, "", "device list").await?.is_empty()

@@ -70,8 +70,9 @@ pub(super) async fn show(
         }
         found => found?,
     };
-    // Of a client whose connection is shown, only what waits is of interest.
-    let waits = |kept: &KeptSession| !is_live || kept.node.is_none() || kept.messages_waiting > 0;
+    // Of a client whose connection is shown, only queued and dropped messages are of interest.
+    let waits =
+        |kept: &KeptSession| !is_live || kept.node.is_none() || kept.messages_waiting > 0 || kept.has_drops();
     let kept = kept.map(|kept| kept.into_iter().filter(waits).collect::<Vec<_>>());
     let shows_kept = kept.as_ref().is_some_and(|kept| !kept.is_empty());
     let live = match live {

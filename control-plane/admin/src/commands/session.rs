@@ -10,7 +10,7 @@ use crate::commands::kept::{self, PurgeArgs};
 use crate::error::Error;
 use crate::parse::{self, Target};
 use crate::screen::rows;
-use crate::view::{List, NodeCount, Refusal, SessionList};
+use crate::view::{List, NodeCount, QueueList, Refusal, SessionList};
 
 /// Sessions: live ones on all broker nodes, and those that are kept for their clients
 #[derive(Debug, Subcommand)]
@@ -23,6 +23,12 @@ pub enum Command {
     Show {
         /// The client id
         client_id: String,
+    },
+    /// List the largest queues of persistent sessions, their drops, and the tenants' use of their quotas
+    Queues {
+        /// List at most this many queues and tenants
+        #[arg(long, default_value_t = 20, value_name = "COUNT", value_parser = parse::number(1_u32, Some(1_000)))]
+        limit: u32,
     },
     /// List the clients that broker nodes refused lately, and why
     Refused {
@@ -89,6 +95,12 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             let live = list(app, None, Some(&client_id), 1_000).await;
             live.iter().for_each(|list| note_missing(app, &list.missing));
             kept::show(app, client_id, live).await
+        }
+        Command::Queues { limit } => {
+            let call = |channel, request| async move { SessionsClient::new(channel).queues(request).await };
+            let request = v1::ListQueuesRequest { tenant: String::new(), limit };
+            let list = QueueList::from(app.api()?.read(request, call).await?);
+            app.screen.either(&list, || format!("{}\n{}", rows(&list.items), rows(&list.tenants)))
         }
         Command::Refused { limit } => {
             let call = |channel, request| async move { SessionsClient::new(channel).refused(request).await };

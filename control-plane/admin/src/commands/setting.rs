@@ -1,5 +1,6 @@
 //! `revoqctl setting`: what is replicated and can change at run time.
 use clap::{Args, Subcommand};
+use revoq_credentials::settings::quota;
 use revoq_proto::v1;
 use revoq_proto::v1::settings_client::SettingsClient;
 
@@ -18,7 +19,24 @@ pub enum Command {
         key: Option<String>,
     },
     /// Change a setting
+    ///
+    /// With --tenant, a `quota_` setting changes for that tenant only.
     Set(SetArgs),
+}
+
+impl Command {
+    /// Whether the command concerns a setting for which a tenant can have its own value.
+    #[must_use]
+    pub fn applies_to_tenants(&self) -> bool {
+        match self {
+            Command::Get { key: None } => true,
+            Command::Get { key: Some(key) } | Command::Set(SetArgs { key, .. }) => is_per_tenant(key),
+        }
+    }
+}
+
+fn is_per_tenant(key: &str) -> bool {
+    quota::definition(key).is_some_and(quota::Definition::is_per_tenant)
 }
 
 /// `setting set`.
@@ -75,10 +93,12 @@ async fn set(app: &mut App<'_>, arguments: SetArgs) -> Result<(), Error> {
         app.note(&format!("{} would be cut off; nothing was changed", plural(cut.total, "session")));
         return Ok(());
     }
+    let tenant = if is_per_tenant(&arguments.key) { app.scope().await? } else { None };
+    let within = tenant.map_or_else(String::new, |tenant| format!(" for tenant {tenant}"));
     let request = v1::SetSettingRequest { key: arguments.key.clone(), value: value.clone(), before: None };
     let call = |channel, request| async move { SettingsClient::new(channel).set(request).await };
     let change = Change::from(api.change(request, call).await?);
     let value = if arguments.default { "its default" } else { value.as_str() };
-    let text = format!("{} is set to {value}; revision {}\n", arguments.key, change.revision);
+    let text = format!("{} is set to {value}{within}; revision {}\n", arguments.key, change.revision);
     changed::show(app, &api, change, arguments.wait, text).await
 }

@@ -5,7 +5,7 @@ use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_proto::v1::kept_session::Subscription;
 use revoq_proto::v1::sessions_server::Sessions;
-use revoq_shard::query::Subscribed;
+use revoq_shard::query::{Consumer, Queue, Subscribed};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::selector::asked;
@@ -75,6 +75,27 @@ impl Sessions for Api {
         .await
     }
 
+    async fn queues(
+        &self,
+        request: Request<v1::ListQueuesRequest>,
+    ) -> Result<Response<v1::ListQueuesResponse>, Status> {
+        let (caller, v1::ListQueuesRequest { tenant, limit }) = call(request);
+        answer(async {
+            let found =
+                self.operations.list_queues(&caller, parse_optional("tenant", &tenant)?, limit).await?;
+            let tenants = found.tenants.into_iter().map(|(tenant, sums, quota)| v1::TenantUsage {
+                tenant,
+                queued_bytes: sums.queue_usage(),
+                quota_queue_bytes: quota.map(|quota| quota.queue_bytes),
+                retained_bytes: sums.retained_usage(),
+                quota_retained_bytes: quota.map(|quota| quota.retained_bytes),
+            });
+            let queues = fitting(found.queues.into_iter().map(queue));
+            Ok(v1::ListQueuesResponse { queues, tenants: tenants.collect() })
+        })
+        .await
+    }
+
     async fn purge(
         &self,
         request: Request<v1::PurgeSessionRequest>,
@@ -140,8 +161,9 @@ pub(super) fn counts(counts: Vec<SessionCount>) -> Vec<v1::SessionCount> {
 }
 
 fn kept_session(session: KeptSession) -> v1::KeptSession {
-    let KeptSession { tenant, device, client_id, kept, node, subscriptions_count, backlog, why, .. } =
-        session;
+    let KeptSession {
+        tenant, device, client_id, kept, node, subscriptions_count, backlog, drops, why, ..
+    } = session;
     let (node, node_name) = node.unwrap_or_default();
     let subscriptions = session.subscriptions.into_iter();
     let subscription = |Subscribed { filter, qos, .. }| Subscription { filter, qos: qos.into() };
@@ -161,6 +183,31 @@ fn kept_session(session: KeptSession) -> v1::KeptSession {
         has_more: backlog.has_more,
         oldest_ms: backlog.oldest.unwrap_or_default(),
         why,
+        evicted: drops.evicted,
+        rejected: drops.rejected,
+    }
+}
+
+fn queue((tenant, queue): (String, Queue)) -> v1::Queue {
+    let Queue { filter, is_retained, subscribers, client, consumer, messages, bytes, drops } = queue;
+    let (device, client_id) = client.unzip();
+    let state = match consumer {
+        Consumer::Consuming => "consuming",
+        Consumer::Stalled => "stalled",
+        Consumer::Offline => "offline",
+    };
+    v1::Queue {
+        tenant,
+        filter,
+        retained: is_retained,
+        subscribers,
+        client_id,
+        device: device.unwrap_or_default(),
+        state: state.to_owned(),
+        messages,
+        bytes,
+        evicted: drops.evicted,
+        rejected: drops.rejected,
     }
 }
 

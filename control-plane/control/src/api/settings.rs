@@ -16,11 +16,11 @@ impl Settings for Api {
         let (caller, _) = call(request);
         answer(async {
             let listed = self.operations.list_settings(&caller).await?;
-            let settings = listed.items.into_iter().map(|(definition, value)| v1::Setting {
-                key: definition.key.to_owned(),
-                value,
-                default: definition.default.to_owned(),
-                description: definition.description.to_owned(),
+            let settings = listed.items.into_iter().map(|setting| v1::Setting {
+                key: setting.key.to_owned(),
+                value: setting.value,
+                default: setting.default.to_owned(),
+                description: setting.description.to_owned(),
             });
             Ok(v1::ListSettingsResponse { settings: settings.collect(), revision: listed.revision.0 })
         })

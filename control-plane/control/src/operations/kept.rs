@@ -6,7 +6,7 @@ use std::time::Duration;
 use revoq_consensus::StateReader;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, State, TenantName, query};
 use revoq_rows::{ReadError, Reader};
-use revoq_shard::query::{self as log, Backlog, Kept, Subscribed};
+use revoq_shard::query::{self as log, Backlog, Drops, Kept, Subscribed};
 use revoq_shard::{Batch, Client, Command, Discard, Entry, Limits, Position};
 
 use super::{Operations, pages, seen};
@@ -29,8 +29,7 @@ const FILTER_BYTES_SHOWN: usize = 64 * 1024;
 /// A connected client that has not acknowledged a message for so long is slow.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// For entries with an administrator's command. At most it publishes a will, which must not be refused; entries of the leader keep to
-/// the limits.
+/// For entries with an administrator's command, until quotas are in force. Such an entry publishes at most one will.
 const NO_LIMITS: Limits = Limits {
     queue_messages: u64::MAX,
     queue_bytes: u64::MAX,
@@ -39,7 +38,7 @@ const NO_LIMITS: Limits = Limits {
     sessions: u64::MAX,
 };
 
-const NOT_IN_THE_LOG: &str = "this cluster keeps sessions in the memory of broker nodes, which do not list them: the metric \
+pub(super) const NOT_IN_THE_LOG: &str = "this cluster keeps sessions in the memory of broker nodes, which do not list them: the metric \
     revoq_broker_sessions_away counts them, and a client discards its own by connecting with Clean Start";
 
 /// Which kept sessions are looked for.
@@ -112,6 +111,7 @@ pub(crate) struct KeptSession {
     pub(crate) subscriptions: Vec<Subscribed>,
     pub(crate) subscriptions_count: usize,
     pub(crate) backlog: Backlog,
+    pub(crate) drops: Drops,
     /// Why that waits, in a sentence.
     pub(crate) why: String,
 }
@@ -291,6 +291,7 @@ impl States {
             device: client.device.to_owned(),
             client_id: client.id.to_owned(),
             why: why(keeps_out, node.is_none(), Duration::from_millis(waited_ms)),
+            drops: log::drops(&self.messages, client.tenant, kept.number)?,
             kept,
             node,
             subscriptions,

@@ -28,6 +28,7 @@ pub(crate) mod pages;
 mod passwords;
 mod policies;
 mod precautions;
+mod queues;
 mod repeats;
 mod resize;
 mod restore;

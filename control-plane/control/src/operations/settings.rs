@@ -1,6 +1,6 @@
 //! Replicated settings.
 
-use revoq_credentials::settings::{Definition, definitions, replicated};
+use revoq_credentials::settings::{SettingError, definitions, quota, replicated};
 use revoq_credentials::{
     Anonymous, Applied, Change, ClientCertificate, Operation, Refusal, Revision, Settings, query,
 };
@@ -22,25 +22,66 @@ fn cut_off(now: &Settings, then: &Settings) -> Option<SessionFilter> {
     }
 }
 
-/// `apply` lists only the values that every release knows. The caller is told all of them.
+/// `apply` lists only the keys and values that every release knows. The caller is told all of them.
 fn reworded(error: Error, key: &str, value: Option<&str>) -> Error {
     match (error, Settings::default().set(key, value)) {
-        (Error::Refused(Refusal::Invalid { .. }), Err(invalid)) => Refusal::from(invalid).into(),
+        (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if quota::definition(key).is_none() => {
+            if Settings::default().show(key).is_none() {
+                let keys: Vec<_> = quota::DEFINITIONS.iter().map(|definition| definition.key).collect();
+                invalid =
+                    SettingError { remedy: format!("{}, {}", invalid.remedy, keys.join(", ")), ..invalid };
+            }
+            Refusal::from(invalid).into()
+        }
         (error, _) => error,
     }
 }
 
+/// Returns the reach and the operation of a change. A call that is limited to a tenant changes that tenant's quota.
+fn change_of<'a>(
+    caller: &'a Caller,
+    key: &str,
+    value: Option<String>,
+    before: Option<String>,
+) -> (Reach<'a>, Operation) {
+    let is_per_tenant = quota::definition(key).is_some_and(quota::Definition::is_per_tenant);
+    let Some(tenant) = caller.scope().filter(|_| is_per_tenant) else {
+        return (Reach::Cluster, Operation::set_setting(key.to_owned(), value, before));
+    };
+    // A tenant chooses its overflow policy, but not its limits.
+    let reach = if key == quota::OVERFLOW { Reach::Tenant(tenant) } else { Reach::TenantItself(tenant) };
+    (reach, Operation::SetQuota { tenant: Some(tenant.clone()), key: key.to_owned(), value, before })
+}
+
+/// A setting with the value in force.
+pub(crate) struct Setting {
+    pub(crate) key: &'static str,
+    pub(crate) value: String,
+    pub(crate) default: &'static str,
+    pub(crate) description: &'static str,
+}
+
 impl Operations {
-    /// Every setting with its value.
-    pub(crate) async fn list_settings(
-        &self,
-        caller: &Caller,
-    ) -> Result<Listed<(&'static Definition, String)>, Error> {
-        let reader = self.read(self.access.permit(caller, Action::ListSettings, Reach::Visible)?).await?;
-        let mut items = Vec::new();
+    /// Returns every setting, sorted by key. A call that is limited to a tenant gets that tenant's quotas.
+    pub(crate) async fn list_settings(&self, caller: &Caller) -> Result<Listed<Setting>, Error> {
+        let permit = self.access.permit(caller, Action::ListSettings, Reach::Visible)?;
+        let (reader, mut items) = (self.read(permit).await?, Vec::new());
         for definition in definitions() {
-            items.push((definition, query::setting(&reader, definition.key)?.unwrap_or_default()));
+            let (key, default, description) = (definition.key, definition.default, definition.description);
+            items.push(Setting {
+                key,
+                value: query::setting(&reader, key)?.unwrap_or_default(),
+                default,
+                description,
+            });
         }
+        let quotas =
+            query::quota_settings(&reader, permit.tenant())?.or(query::quota_settings(&reader, None)?);
+        for definition in &quota::DEFINITIONS {
+            let (key, default, description) = (definition.key, definition.default, definition.description);
+            items.push(Setting { key, value: quotas.show(definition), default, description });
+        }
+        items.sort_by_key(|setting| setting.key);
         Ok(Listed { items, revision: Revision(reader.applied()) })
     }
 
@@ -52,12 +93,12 @@ impl Operations {
         value: Option<String>,
         limit: u32,
     ) -> Result<(FromBrokers<LiveSession>, u64), Error> {
-        let permit = self.access.permit(caller, Action::RehearseSetting, Reach::Cluster)?;
+        let value = value.map(|value| replicated(key, value));
+        let (reach, operation) = change_of(caller, key, value.clone(), None);
+        let permit = self.access.permit(caller, Action::RehearseSetting, reach)?;
         let limit = sessions::limit(limit);
         let reader = self.read(permit).await?;
         let now = query::settings(&reader)?;
-        let value = value.map(|value| replicated(key, value));
-        let operation = Operation::set_setting(key.to_owned(), value.clone(), None);
         let event = match self.rehearse(&reader, permit, operation)? {
             Applied { result: Err(refusal), .. } => {
                 return Err(reworded(refusal.into(), key, value.as_deref()));
@@ -86,9 +127,10 @@ impl Operations {
         value: Option<String>,
         before: Option<String>,
     ) -> Result<(Revision, Vec<String>), Error> {
-        let permit = self.access.permit(caller, Action::SetSetting, Reach::Cluster)?;
         let value = value.map(|value| replicated(&key, value));
-        let changed = self.change(permit, Operation::set_setting(key.clone(), value.clone(), before)).await;
+        let (reach, operation) = change_of(caller, &key, value.clone(), before);
+        let permit = self.access.permit(caller, Action::SetSetting, reach)?;
+        let changed = self.change(permit, operation).await;
         let revision = changed.map_err(|error| reworded(error, &key, value.as_deref()))?.revision;
         Ok((revision, warnings::of(&query::settings(&self.read(permit).await?)?)))
     }

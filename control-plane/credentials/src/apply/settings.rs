@@ -3,9 +3,11 @@
 use crate::event::Change;
 use crate::keys;
 use crate::limits::{SEALED_BYTES_MAX, SETTING_BYTES_MAX};
+use crate::names::TenantName;
 use crate::outcome::{Error, Refusal};
 use crate::query;
 use crate::records::SealedTicketKeys;
+use crate::settings::quota::{self, QuotaSettings};
 use crate::settings::{MESSAGE_ACCESS, MessageAccess, SettingError, definitions};
 use crate::transaction::{Draft, Transaction};
 
@@ -62,6 +64,46 @@ fn write(
     let subject = format!("setting {key}");
     transaction.entries.push(Draft { subject, before, after, ..Draft::default() });
     Ok(Done::one_if(changed))
+}
+
+/// Changes a quota setting of a tenant, or of the cluster. Broker nodes are not told.
+pub(super) fn set_quota(
+    transaction: &mut Transaction<'_>,
+    tenant: Option<&TenantName>,
+    key: &str,
+    value: Option<&str>,
+    expected: Option<&str>,
+) -> Result<Done, Error> {
+    check_length("setting", key.len().max(value.map_or(0, str::len)), SETTING_BYTES_MAX)?;
+    let Some(definition) = quota::definition(key).filter(|known| tenant.is_none() || known.is_per_tenant())
+    else {
+        return Err(Refusal::invalid(
+            "setting",
+            key,
+            "it cannot be set for one tenant; leave the tenant out",
+        )
+        .into());
+    };
+    let mut inherited = QuotaSettings::default();
+    if let Some(tenant) = tenant {
+        query::expect_found(query::tenant(transaction, tenant)?, "tenant", tenant.as_str())?;
+        inherited = query::quota_settings(transaction, None)?;
+    }
+    let old = query::quota_settings(transaction, tenant)?;
+    let mut new = old;
+    new.set(definition, value).map_err(Refusal::from)?;
+    let (before, after) = (old.or(inherited).show(definition), new.or(inherited).show(definition));
+    let subject = quota::subject(tenant, key);
+    if expected.is_some_and(|expected| expected != before) {
+        return Err(Refusal::precondition(subject, "has changed meanwhile", "read it again").into());
+    }
+    if new == QuotaSettings::default() {
+        transaction.delete(keys::quota(tenant));
+    } else {
+        transaction.put(keys::quota(tenant), &new);
+    }
+    transaction.entries.push(Draft { subject, before, after, ..Draft::default() });
+    Ok(Done::one_if(new != old))
 }
 
 fn is_default_unset(key: &str) -> bool {

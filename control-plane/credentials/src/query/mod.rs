@@ -9,6 +9,7 @@ mod kept_fences;
 mod page;
 mod passwords;
 mod policies;
+mod quotas;
 mod select;
 mod sign_ins;
 mod snapshot;
@@ -55,6 +56,7 @@ pub use policies::{
     attached, attachment_count, attachments, list_attachments, policies, policies_in_force, policy,
     topic_maps,
 };
+pub use quotas::{quota_settings, tenant_quota_settings};
 use revoq_rows::{ReadError, Reader, decode_row};
 pub(crate) use select::expect_found;
 pub use select::{Selection, select};

@@ -90,6 +90,7 @@ pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
         | Operation::Transition { .. }
         | Operation::RevokeSerial { .. }
         | Operation::SetSetting { .. }
+        | Operation::SetQuota { .. }
         | Operation::WithholdPayloads { .. }
         | Operation::AddAdministrator { .. }
         | Operation::AddAdministratorWithin { .. }
@@ -112,6 +113,9 @@ fn from_record(entry: &AuditEntry, record: &[u8]) -> Option<Operation> {
         }
         Operation::RevokeSerial { serial, .. } => Operation::RevokeSerial { serial, comment },
         Operation::SetSetting { key, value, .. } => Operation::SetSetting { key, value, before: None },
+        Operation::SetQuota { tenant, key, value, .. } => {
+            Operation::SetQuota { tenant, key, value, before: None }
+        }
         Operation::WithholdPayloads { .. } => Operation::WithholdPayloads { before: None },
         other => other,
     })

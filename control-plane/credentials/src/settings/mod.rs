@@ -1,5 +1,6 @@
 //! Replicated settings: a typed registry. Each has a key, a default, a parser and a range.
 
+pub mod quota;
 mod values;
 
 use std::fmt;

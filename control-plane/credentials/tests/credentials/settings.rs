@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoq_credentials::settings::{definitions, replicated};
+use revoq_credentials::settings::{definitions, quota, replicated};
 use revoq_credentials::{
     Anonymous, Change, ClientCertificate, Feature, MessageAccess, Operation, Refusal, Settings, StaleGrace,
     StaleNew, query,
@@ -183,4 +183,24 @@ fn withholding_payloads_needs_a_feature_and_leaves_the_older_command_as_it_was()
     );
     plane.run(set("message_access", None)).expect("resets");
     assert_eq!(plane.view.settings().message_access, MessageAccess::Refuse);
+}
+
+#[test]
+fn quota_values() {
+    for (key, value, shown) in [
+        ("quota_queue_bytes", "10GB", Some("10GB")),
+        ("quota_queue_bytes", "2048 MiB", Some("2GiB")),
+        ("quota_queue_bytes", "auto", Some("auto")),
+        ("quota_queue_bytes", "10", None),
+        ("quota_queue_bytes", "99999999999TiB", None),
+        ("quota_queue_messages", "unlimited", Some("unlimited")),
+        ("quota_sessions", "0", None),
+        ("quota_overflow", "reject", Some("reject")),
+        ("quota_overflow", "drop", None),
+    ] {
+        let (mut settings, definition) =
+            (quota::QuotaSettings::default(), quota::definition(key).expect("a key"));
+        let result = settings.set(definition, Some(value)).map(|()| settings.show(definition));
+        assert_eq!(result.ok().as_deref(), shown, "{key} = {value}");
+    }
 }

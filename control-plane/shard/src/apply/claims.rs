@@ -2,7 +2,7 @@
 
 use revoq_rows::ReadError;
 
-use super::{Origin, groups, sessions, wills};
+use super::{Origin, groups, progress, sessions, wills};
 use crate::command::{Claim, Client, Detach, Fingerprint, Rule, WillCheck};
 use crate::keys;
 use crate::records::{ProgressRow, PurgedRow, SessionRow, WillRow};
@@ -32,7 +32,9 @@ pub(super) fn claim(
     let (tenant, key) = (claim.client.tenant, keys::session(&claim.client));
     let before = take_over(transaction, &key, claim.clean_start)?;
     if before.is_none() {
-        if transaction.sums(tenant)?.sessions >= transaction.limits.sessions {
+        let limit = transaction.quota(tenant)?.map_or(transaction.limits.sessions, |quota| quota.sessions);
+        let lacks_disk = claim.expiry_s > 0 && !transaction.fits_on_disk(1, 0);
+        if transaction.sums(tenant)?.sessions >= limit || lacks_disk {
             return Ok(Outcome::Full);
         }
         transaction.sums(tenant)?.sessions += 1;
@@ -45,8 +47,8 @@ pub(super) fn claim(
         let progress = keys::progress(tenant, number);
         let new = ProgressRow { floor: position, ..ProgressRow::default() };
         let before = transaction.row::<ProgressRow>(&progress)?.unwrap_or(new);
-        let groups = before.groups.clone();
-        transaction.put(progress, &ProgressRow { claim: position, before: taken_over, ..before });
+        let (groups, activity) = (before.groups.clone(), transaction.activity());
+        transaction.put(progress, &ProgressRow { claim: position, before: taken_over, activity, ..before });
         groups::enter(transaction, tenant, &groups)?;
     }
     hold(transaction, &key, &process, position, &claim.fingerprints);
@@ -204,8 +206,7 @@ pub(super) fn give_back(
         sessions::leave_indexes(transaction, &key, &session);
         (session.holder, session.ends, session.due, session.away) = (Some(process), None, None, None);
         hold(transaction, &key, &process, claim, &session.fingerprints);
-        let progress = transaction.row::<ProgressRow>(&keys::progress(client.tenant, session.number))?;
-        let groups = progress.map(|progress| progress.groups).unwrap_or_default();
+        let groups = progress::set_connected(transaction, (client.tenant, session.number), true)?;
         groups::enter(transaction, client.tenant, &groups)?;
         transaction.put(key, &session);
     }

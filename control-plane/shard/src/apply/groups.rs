@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{PLACES_OF_STEP, STEP, publishing, queues};
+use super::{Admission, PLACES_OF_STEP, STEP, publishing, queues};
 use crate::keys;
 use crate::records::{FilterRow, GroupRow, MessageRow, ProgressRow};
 use crate::transaction::Transaction;
@@ -29,9 +29,7 @@ pub(super) fn join(
     let row = transaction.row::<GroupRow>(&keys::group(tenant, group))?;
     let mut row = row.unwrap_or_else(|| GroupRow { filter: filter.to_owned(), ..GroupRow::default() });
     row.members += 1;
-    let only = Some(session);
-    let queue = FilterRow { number, subscribers: 1, only, count: 0, first: number, before: 0 };
-    transaction.put(keys::member(tenant, group, number), &queue);
+    transaction.put(keys::member(tenant, group, number), &FilterRow::new(number, session));
     change_progress(transaction, (tenant, session), |groups| groups.push((group, number)))?;
     arrive(transaction, tenant, (group, number), row)
 }
@@ -173,15 +171,23 @@ pub(super) fn choose(
     tenant: &str,
     group: u64,
 ) -> Result<Option<(Vec<u8>, FilterRow)>, ReadError> {
-    let key = keys::group(tenant, group);
-    let row = transaction.row::<GroupRow>(&key)?;
-    let Some(mut row) = row.filter(|row| row.members > 0) else { return Ok(None) };
+    let Some((row, queue)) = next_member(transaction, tenant, group)? else { return Ok(None) };
+    transaction.put(keys::group(tenant, group), &GroupRow { last: queue.number, ..row });
+    Ok(Some((keys::member(tenant, group, queue.number), queue)))
+}
+
+/// Returns a shared subscription and the queue of the member whose turn it is.
+pub(super) fn next_member(
+    transaction: &Transaction<'_>,
+    tenant: &str,
+    group: u64,
+) -> Result<Option<(GroupRow, FilterRow)>, ReadError> {
+    let row = transaction.row::<GroupRow>(&keys::group(tenant, group))?;
+    let Some(row) = row.filter(|row| row.members > 0) else { return Ok(None) };
     let after = row.last.0 + 1;
     for range in [(after, u64::MAX), (0, after)] {
         if let Some(queue) = first_member(transaction, (tenant, group), row.present > 0, range)? {
-            row.last = queue.number;
-            transaction.put(key, &row);
-            return Ok(Some((keys::member(tenant, group, queue.number), queue)));
+            return Ok(Some((row, queue)));
         }
     }
     Ok(None)
@@ -308,7 +314,14 @@ fn hand_over(
     queues::release(transaction, tenant, position, |queued| queued.filter == from)?;
     if let Some(member) = choose(transaction, tenant, group)? {
         let position = transaction.advance();
-        publishing::wait(transaction, tenant, (position, publisher), vec![member], &message, expires)?;
+        publishing::wait(
+            transaction,
+            tenant,
+            (position, publisher),
+            vec![member],
+            (&message, expires),
+            Admission::Moved,
+        )?;
     }
     Ok(())
 }

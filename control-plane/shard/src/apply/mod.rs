@@ -10,6 +10,8 @@ mod groups;
 mod progress;
 mod publishing;
 mod queues;
+mod quotas;
+mod rejections;
 mod sessions;
 mod subscriptions;
 mod upkeep;
@@ -25,6 +27,8 @@ use crate::keys;
 use crate::records::NodeRow;
 use crate::transaction::Transaction;
 use crate::{Command, Effect, Outcome, Position};
+use quotas::Admission;
+pub(crate) use quotas::Budget;
 
 /// The result of applying an entry.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -60,7 +64,7 @@ struct Origin {
 /// Fails if the store cannot read a row. Nothing is applied in that case.
 pub fn apply(reader: &dyn revoq_rows::Reader, index: u64, entry: &Bytes) -> Result<Applied, ReadError> {
     let Ok(parsed) = revoq_rows::decode::<Entry<'_>>(entry) else { return Ok(Applied::default()) };
-    let mut transaction = Transaction::new(reader, index, &parsed);
+    let mut transaction = Transaction::new(reader, index, &parsed)?;
     for batch in &parsed.batches {
         match batch.from {
             Some(process) => take(&mut transaction, entry, batch, process)?,
@@ -84,7 +88,9 @@ fn take(
         return Ok(());
     };
     let mut decoder = Decoder::new(batch.commands);
-    let mut number = batch.first;
+    let (mut number, mut rejected) = (batch.first, Vec::new());
+    let rejected_before = (number <= node.last).then(|| rejections::of(transaction, to)).transpose()?;
+    let was_rejected = |number| rejected_before.as_ref().is_some_and(|before| before.may_contain(number));
     while decoder.position() < batch.commands.len() {
         if number > node.last + 1 || transaction.places() < PLACES_OF_COMMAND {
             transaction.effects.push(Effect::Gap { to, expected: node.last + 1 });
@@ -94,15 +100,19 @@ fn take(
         let origin = Origin { process: to, number, position: transaction.advance() };
         let (position, outcome) = match &command {
             None => (origin.position, Outcome::Unknown),
+            Some(Command::Publish(_)) if was_rejected(number) => (origin.position, Outcome::Full),
             Some(command) if number <= node.last => recall(transaction, entry, origin, command)?,
             Some(command) => (origin.position, perform(transaction, entry, origin, command)?),
         };
+        if number > node.last && outcome == Outcome::Full && matches!(command, Some(Command::Publish(_))) {
+            rejected.push(number);
+        }
         node.last = node.last.max(number);
         transaction.effects.push(Effect::Answer { to: Some(to), number, position, outcome });
         number += 1;
     }
     transaction.put(key, &node);
-    Ok(())
+    rejections::record(transaction, to, &rejected)
 }
 
 /// Decodes the next command. `Some(None)` means that it is invalid or from a later release, but more commands
@@ -157,7 +167,8 @@ fn perform(
             progress::advance(transaction, session, *floor, finished, completed)
         }
         Command::Share(Share { tenant, message, groups }) => {
-            publishing::share(transaction, tenant, Position::START, &entry.slice_ref(message), groups)
+            let message = entry.slice_ref(message);
+            publishing::share(transaction, tenant, Position::START, &message, groups, Admission::BestEffort)
         }
         Command::Spoken(will) => {
             transaction.delete(keys::spoken(*will));
@@ -171,7 +182,10 @@ fn perform(
         | Command::Sweep(_)
         | Command::Discard(_)
         | Command::Enable(_)
-        | Command::DecideWills(_) => Ok(Outcome::Unknown),
+        | Command::DecideWills(_)
+        | Command::SetQuotas(_)
+        | Command::SetTenantQuota { .. }
+        | Command::Evict(_) => Ok(Outcome::Unknown),
     }
 }
 

@@ -5,7 +5,7 @@ use revoq_rows::ReadError;
 use super::queues;
 use crate::command::{Exchange, Session};
 use crate::keys;
-use crate::records::{ProgressRow, Queued};
+use crate::records::{Activity, ProgressRow, Queued};
 use crate::transaction::Transaction;
 use crate::{Outcome, Position};
 
@@ -16,6 +16,21 @@ pub(super) fn of(
 ) -> Result<Option<ProgressRow>, ReadError> {
     let row = transaction.row::<ProgressRow>(&keys::progress(session.tenant, session.number))?;
     Ok(row.filter(|row| row.claim == session.claim))
+}
+
+/// Records that a session's client has connected or gone offline. Returns the session's shared subscriptions.
+pub(super) fn set_connected(
+    transaction: &mut Transaction<'_>,
+    (tenant, session): (&str, Position),
+    is_connected: bool,
+) -> Result<Vec<(u64, Position)>, ReadError> {
+    let key = keys::progress(tenant, session);
+    let Some(mut row) = transaction.row::<ProgressRow>(&key)? else { return Ok(Vec::new()) };
+    if let Some(now) = transaction.activity() {
+        row.activity = Some(if is_connected { now } else { Activity::Offline });
+        transaction.put(key, &row);
+    }
+    Ok(row.groups)
 }
 
 /// Updates the progress of a session. If `is_last_word` is set, a final report from the connection that was
@@ -120,6 +135,9 @@ fn finish(
     floor: Position,
     finished: &[Position],
 ) -> Result<(), ReadError> {
+    if (floor > row.floor || !finished.is_empty()) && row.activity != Some(Activity::Offline) {
+        row.activity = transaction.activity();
+    }
     let floor = row.floor.max(floor);
     for position in finished {
         let is_own = |queued: &Queued| queued.only == Some(session.number);

@@ -1,13 +1,15 @@
 //! Adds messages to the queues of matching filters, and stores retained messages.
 
 use bytes::Bytes;
+use revoq_credentials::settings::quota::Overflow;
 use revoq_message::{Age, Epoch, Message, Tick};
 use revoq_mqtt::{QoS, Topic};
 use revoq_rows::{ReadError, Reader as _, decode_row};
 
-use super::{groups, progress, queues};
+use super::{Admission, groups, progress, queues, quotas};
 use crate::command::{GROUPS_MAX, Publish, Session};
 use crate::keys;
+use crate::quota::cost;
 use crate::records::{FilterRow, MessageRow, Queued, RetainedRow};
 use crate::topics::Levels;
 use crate::transaction::Transaction;
@@ -52,13 +54,43 @@ fn store_and_share(
     message: &Bytes,
     groups: &[u64],
 ) -> Result<Outcome, ReadError> {
-    match store(transaction, tenant, position, publisher, message)? {
+    if member_rejects(transaction, tenant, groups, message.len())? {
+        return Ok(Outcome::Full);
+    }
+    match store(transaction, tenant, (position, publisher), message, Admission::AllOrNone)? {
         Outcome::Published(is_wanted) if !groups.is_empty() => {
-            let shared = share(transaction, tenant, publisher, message, groups)?;
+            let shared = share(transaction, tenant, publisher, message, groups, Admission::AllOrNone)?;
             Ok(if is_wanted { Outcome::Published(true) } else { shared })
         }
         outcome => Ok(outcome),
     }
+}
+
+/// Whether the next member of one of these shared subscriptions rejects a message. That member loses its turn, so
+/// that it does not block the others.
+fn member_rejects(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    groups: &[u64],
+    len: usize,
+) -> Result<bool, ReadError> {
+    let cost = cost(len);
+    for group in groups.iter().take(GROUPS_MAX) {
+        let Some(quota) = transaction.quota(tenant)? else { break };
+        if quota.overflow == Overflow::DropOldest
+            && cost <= quota.threshold()
+            && transaction.fits_on_disk(cost, 0)
+        {
+            break;
+        }
+        let Some((_, queue)) = groups::next_member(transaction, tenant, *group)? else { continue };
+        let member = (keys::member(tenant, *group, queue.number), queue);
+        if quotas::rejects(transaction, tenant, &mut [member], cost)? {
+            groups::choose(transaction, tenant, *group)?;
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Stores a message once for each of these shared subscriptions, for one of its members.
@@ -68,6 +100,7 @@ pub(super) fn share(
     publisher: Position,
     message: &Bytes,
     groups: &[u64],
+    admission: Admission,
 ) -> Result<Outcome, ReadError> {
     let parsed = Message::decode(&mut message.clone(), Epoch(0));
     let Some(parsed) = parsed.ok().filter(|parsed| parsed.qos() > QoS::AtMostOnce && keys::is_tenant(tenant))
@@ -78,7 +111,8 @@ pub(super) fn share(
     for group in groups.iter().take(GROUPS_MAX) {
         let Some(member) = groups::choose(transaction, tenant, *group)? else { continue };
         let position = transaction.advance();
-        outcome = wait(transaction, tenant, (position, publisher), vec![member], message, expires)?;
+        outcome =
+            wait(transaction, tenant, (position, publisher), vec![member], (message, expires), admission)?;
     }
     Ok(outcome)
 }
@@ -97,23 +131,29 @@ fn expires(transaction: &Transaction<'_>, message: &Message) -> Option<u64> {
 pub(super) fn store(
     transaction: &mut Transaction<'_>,
     tenant: &str,
-    position: Position,
-    publisher: Position,
+    (position, publisher): (Position, Position),
     message: &Bytes,
+    admission: Admission,
 ) -> Result<Outcome, ReadError> {
     let Ok(parsed) = Message::decode(&mut message.clone(), Epoch(0)) else { return Ok(Outcome::Unknown) };
+    let mut wanted = match parsed.qos() {
+        QoS::AtMostOnce => Vec::new(),
+        _ => matching(transaction, tenant, parsed.topic())?,
+    };
+    if admission == Admission::AllOrNone
+        && (quotas::rejects(transaction, tenant, &mut wanted, cost(message.len()))?
+            || lacks_disk_to_retain(transaction, tenant, &parsed, message.len())?)
+    {
+        return Ok(Outcome::Full);
+    }
     if parsed.retain() {
         retain(transaction, tenant, position, &parsed, message)?;
     }
-    if parsed.qos() == QoS::AtMostOnce {
-        return Ok(Outcome::Published(false));
-    }
-    let wanted = matching(transaction, tenant, parsed.topic())?;
     if wanted.is_empty() {
         return Ok(Outcome::Published(false));
     }
     let expires = expires(transaction, &parsed);
-    wait(transaction, tenant, (position, publisher), wanted, message, expires)
+    wait(transaction, tenant, (position, publisher), wanted, (message, expires), admission)
 }
 
 /// Stores a message and adds it to `queues`.
@@ -122,70 +162,89 @@ pub(super) fn wait(
     tenant: &str,
     (position, publisher): (Position, Position),
     queues: Vec<(Vec<u8>, FilterRow)>,
-    message: &Bytes,
-    expires: Option<u64>,
+    (message, expires): (&Bytes, Option<u64>),
+    admission: Admission,
 ) -> Result<Outcome, ReadError> {
-    if !make_room(transaction, tenant, message.len())? {
+    let filters = if transaction.has_quotas() {
+        quotas::enqueue(transaction, (tenant, position), queues, cost(message.len()), admission)?
+    } else if fits_limit(transaction, tenant, message.len())? {
+        enqueue(transaction, tenant, position, queues)?
+    } else {
+        Vec::new()
+    };
+    if filters.is_empty() {
         return Ok(Outcome::Full);
     }
-    let filters = enqueue(transaction, tenant, position, queues)?;
     let numbers = filters.iter().map(|queued| queued.filter).collect();
-    put(
-        transaction,
-        tenant,
-        position,
-        &MessageRow { publisher, filters, message, expires, retained_for: None },
-    );
+    let row = MessageRow { publisher, filters, message, expires, retained_for: None };
+    put(transaction, tenant, position, &row)?;
     let message = message.clone();
     transaction.effects.push(Effect::Stored { position, publisher, filters: numbers, message });
     Ok(Outcome::Published(true))
 }
 
-/// Charges a message to the tenant's queue quota. Returns `false` if it does not fit.
-fn make_room(transaction: &mut Transaction<'_>, tenant: &str, len: usize) -> Result<bool, ReadError> {
-    let (limits, bytes) = (transaction.limits, len as u64);
+/// Before quotas are in force, checks a message against the entry's limit, and counts it if it does not fit.
+fn fits_limit(transaction: &mut Transaction<'_>, tenant: &str, len: usize) -> Result<bool, ReadError> {
+    let limit = transaction.limits.queue_bytes;
     let sums = transaction.sums(tenant)?;
-    let has_room = sums.queued_bytes + bytes <= limits.queue_bytes;
-    if has_room {
-        (sums.queued, sums.queued_bytes) = (sums.queued + 1, sums.queued_bytes + bytes);
-    } else {
-        sums.dropped += 1;
-    }
-    Ok(has_room)
+    let fits = sums.queued_bytes + len as u64 <= limit;
+    sums.dropped += u64::from(!fits);
+    Ok(fits)
 }
 
-fn put(transaction: &mut Transaction<'_>, tenant: &str, position: Position, row: &MessageRow<'_>) {
+/// Stores a queued message, and charges it to its tenant.
+fn put(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    position: Position,
+    row: &MessageRow<'_>,
+) -> Result<(), ReadError> {
     let key = keys::message(tenant, position);
     if let Some(expires) = row.expires {
         transaction.mark(keys::due(expires, &key));
     }
     transaction.put(key, row);
-}
-
-/// Queues a topic's retained message for one session, if it is still the message that was read. The session
-/// subscribes to `filter`, and reads the message from `queue`.
-pub(super) fn fetch(
-    transaction: &mut Transaction<'_>,
-    session: &Session<'_>,
-    (queue, filter): (Position, Position),
-    topic: &str,
-    read: Position,
-) -> Result<(), ReadError> {
-    let key = keys::retained(session.tenant, topic.as_bytes());
-    let Some(bytes) = transaction.get(&key)? else { return Ok(()) };
-    let RetainedRow { position, message, expires } = decode_row(&key, &bytes)?;
-    if position != read || !make_room(transaction, session.tenant, message.len())? {
-        return Ok(());
-    }
-    let (position, publisher) = (transaction.advance(), Position::START);
-    transaction.put(keys::queued(session.tenant, queue, position), &0_u64);
-    let filters = vec![Queued { filter: queue, only: Some(session.number) }];
-    let row = MessageRow { publisher, filters, message, expires, retained_for: Some(filter) };
-    put(transaction, session.tenant, position, &row);
+    transaction.take_room(cost(row.message.len()));
+    let sums = transaction.sums(tenant)?;
+    (sums.queued, sums.queued_bytes) = (sums.queued + 1, sums.queued_bytes + row.message.len() as u64);
     Ok(())
 }
 
-/// Puts a message into the queues of filters.
+/// Queues a topic's retained message for one session, if it is still the message that was read. The session
+/// subscribes to `filter`, which has this `number`, and reads the message from `queue`.
+pub(super) fn fetch(
+    transaction: &mut Transaction<'_>,
+    session: &Session<'_>,
+    (queue, number, filter): (Position, Position, &str),
+    topic: &str,
+    read: Position,
+) -> Result<(), ReadError> {
+    let (tenant, has_quotas) = (session.tenant, transaction.has_quotas());
+    let key = keys::retained(tenant, topic.as_bytes());
+    let Some(bytes) = transaction.get(&key)? else { return Ok(()) };
+    let RetainedRow { position, message, expires } = decode_row(&key, &bytes)?;
+    if position != read || !(has_quotas || fits_limit(transaction, tenant, message.len())?) {
+        return Ok(());
+    }
+    let position = transaction.advance();
+    let filters = if has_quotas {
+        let key = keys::fetched(tenant, session.number, filter);
+        let row = transaction.row(&key)?.unwrap_or_else(|| FilterRow::new(queue, session.number));
+        let cost = cost(message.len());
+        quotas::enqueue(transaction, (tenant, position), vec![(key, row)], cost, Admission::BestEffort)?
+    } else {
+        transaction.put(keys::queued(tenant, queue, position), &0_u64);
+        vec![Queued { filter: queue, only: Some(session.number) }]
+    };
+    if filters.is_empty() {
+        return Ok(());
+    }
+    let row =
+        MessageRow { publisher: Position::START, filters, message, expires, retained_for: Some(number) };
+    put(transaction, tenant, position, &row)
+}
+
+/// Before quotas are in force, puts a message into the queues of filters.
 fn enqueue(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -229,6 +288,26 @@ fn matching(
     Ok(matching)
 }
 
+/// Whether retaining a message needs disk space that a replica lacks. If so, counts the rejection.
+fn lacks_disk_to_retain(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    parsed: &Message,
+    len: usize,
+) -> Result<bool, ReadError> {
+    if !parsed.retain() || parsed.payload().is_empty() || transaction.fits_on_disk(cost(len), 0) {
+        return Ok(false);
+    }
+    let key = keys::retained(tenant, parsed.topic().as_bytes());
+    if let Some(row) = transaction.get(&key)?
+        && decode_row::<RetainedRow<'_>>(&key, &row)?.message.len() >= len
+    {
+        return Ok(false);
+    }
+    transaction.count_rejected(tenant)?;
+    Ok(true)
+}
+
 /// Replaces the retained message of a topic. An empty payload only deletes the previous message. So does a
 /// message that exceeds the quota, so that an outdated message is never retained.
 fn retain(
@@ -239,16 +318,12 @@ fn retain(
     message: &Bytes,
 ) -> Result<(), ReadError> {
     let key = keys::retained(tenant, parsed.topic().as_bytes());
-    remove(transaction, tenant, &key)?;
-    if parsed.payload().is_empty() {
+    let replaced = remove(transaction, tenant, &key)?;
+    if parsed.payload().is_empty() || !may_retain(transaction, tenant, message.len(), replaced)? {
         return Ok(());
     }
-    let (limits, bytes) = (transaction.limits, message.len() as u64);
-    let sums = transaction.sums(tenant)?;
-    if sums.retained >= limits.retained_messages || sums.retained_bytes + bytes > limits.retained_bytes {
-        sums.dropped += 1;
-        return Ok(());
-    }
+    transaction.take_room(cost(message.len()));
+    let (sums, bytes) = (transaction.sums(tenant)?, message.len() as u64);
     (sums.retained, sums.retained_bytes) = (sums.retained + 1, sums.retained_bytes + bytes);
     let expires = expires(transaction, parsed);
     if let Some(expires) = expires {
@@ -258,9 +333,35 @@ fn retain(
     Ok(())
 }
 
-/// Deletes a retained message, if there is one, along with its timer and its share of the counters.
-fn remove(transaction: &mut Transaction<'_>, tenant: &str, key: &[u8]) -> Result<(), ReadError> {
-    let Some(row) = transaction.get(key)? else { return Ok(()) };
+/// Checks a retained message against the limits, and counts it if it does not fit. `replaced` is the length of the
+/// topic's previous message. A tenant above a lowered quota may still replace messages with ones that are no larger.
+fn may_retain(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    len: usize,
+    replaced: usize,
+) -> Result<bool, ReadError> {
+    let (limits, quota) = (transaction.limits, transaction.quota(tenant)?);
+    let sums = transaction.sums(tenant)?;
+    let Some(quota) = quota else {
+        let fits = sums.retained < limits.retained_messages
+            && sums.retained_bytes + len as u64 <= limits.retained_bytes;
+        sums.dropped += u64::from(!fits);
+        return Ok(fits);
+    };
+    let fits = len <= replaced
+        || (sums.retained < quota.retained_messages
+            && sums.retained_usage() + cost(len) <= quota.retained_bytes);
+    if !fits {
+        transaction.count_rejected(tenant)?;
+    }
+    Ok(fits)
+}
+
+/// Deletes a retained message along with its timer and its share of the counters. Returns its length, or 0 if
+/// there is none.
+fn remove(transaction: &mut Transaction<'_>, tenant: &str, key: &[u8]) -> Result<usize, ReadError> {
+    let Some(row) = transaction.get(key)? else { return Ok(0) };
     let RetainedRow { message, expires, .. } = decode_row(key, &row)?;
     let sums = transaction.sums(tenant)?;
     (sums.retained, sums.retained_bytes) = (sums.retained - 1, sums.retained_bytes - message.len() as u64);
@@ -268,7 +369,8 @@ fn remove(transaction: &mut Transaction<'_>, tenant: &str, key: &[u8]) -> Result
         transaction.delete(keys::due(expires, key));
     }
     transaction.delete(key.to_vec());
-    Ok(())
+    transaction.free_room(cost(message.len()));
+    Ok(message.len())
 }
 
 /// Deletes the retained message of a topic, unless it was published after `until`.

@@ -4,10 +4,9 @@ use revoq_rows::{ReadError, Reader as _, decode_row};
 
 use super::STEP;
 use crate::command::Sweep;
-use crate::keys;
 use crate::records::{FilterRow, MessageRow, Queued};
 use crate::transaction::Transaction;
-use crate::{Outcome, Position};
+use crate::{Outcome, Position, keys, quota};
 
 /// A full queue drops one in this many messages at a time, because finding the oldest costs more than
 /// handling a message.
@@ -21,8 +20,18 @@ pub(super) fn release(
     position: Position,
     is_meant: impl Fn(&Queued) -> bool,
 ) -> Result<bool, ReadError> {
+    remove(transaction, tenant, position, is_meant).map(|(is_deleted, _)| is_deleted)
+}
+
+/// Like [`release`], but also returns the length of the message.
+pub(super) fn remove(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    position: Position,
+    is_meant: impl Fn(&Queued) -> bool,
+) -> Result<(bool, usize), ReadError> {
     let key = keys::message(tenant, position);
-    let Some(bytes) = transaction.get(&key)? else { return Ok(true) };
+    let Some(bytes) = transaction.get(&key)? else { return Ok((true, 0)) };
     let MessageRow { filters, message, expires, .. } = decode_row(&key, &bytes)?;
     let mut left = 0;
     for queued in &filters {
@@ -38,7 +47,7 @@ pub(super) fn release(
         }
     }
     if left > 0 {
-        return Ok(false);
+        return Ok((false, message.len()));
     }
     if let Some(expires) = expires {
         transaction.delete(keys::due(expires, &key));
@@ -46,7 +55,8 @@ pub(super) fn release(
     transaction.delete_once(key);
     let sums = transaction.sums(tenant)?;
     (sums.queued, sums.queued_bytes) = (sums.queued - 1, sums.queued_bytes - message.len() as u64);
-    Ok(true)
+    transaction.free_room(quota::cost(message.len()));
+    Ok((true, message.len()))
 }
 
 /// Deletes a queued message that has expired.
@@ -76,7 +86,7 @@ pub(super) fn outlive(
 
 /// Finds the current head of a filter's queue, and drops the oldest messages if the queue is still too long.
 /// Messages finished out of order still count toward the length, because finding them would cost more than it
-/// saves.
+/// saves. Used only before quotas are in force.
 pub(super) fn make_room(
     transaction: &mut Transaction<'_>,
     tenant: &str,

@@ -2,9 +2,9 @@
 
 use revoq_rows::ReadError;
 
-use super::{groups, subscriptions, wills};
+use super::{groups, progress, subscriptions, wills};
 use crate::keys;
-use crate::records::{ProgressRow, SessionRow};
+use crate::records::SessionRow;
 use crate::transaction::Transaction;
 
 /// Handles the end of a session's connection. The will fires or is delayed, and the session goes offline or
@@ -24,8 +24,7 @@ pub(super) fn go_away(
         wills::fire(transaction, key, &session.fingerprints, &will.message)?;
     }
     let (tenant, number) = (keys::tenant(key)?, session.number);
-    let progress = transaction.row::<ProgressRow>(&keys::progress(tenant, number))?;
-    let groups = progress.map(|progress| progress.groups).unwrap_or_default();
+    let groups = progress::set_connected(transaction, (tenant, number), false)?;
     groups::go_away(transaction, tenant, &groups)?;
     let after = |seconds: u32| transaction.time.saturating_add(u64::from(seconds) * 1000);
     session.away = Some(transaction.time);

@@ -8,7 +8,7 @@ use revoq_rows::ReadError;
 use super::{groups, progress, publishing};
 use crate::command::{FETCHED_MAX, Fetch, Session, Stands, Subscribe};
 use crate::keys;
-use crate::query::retained;
+use crate::query::{Drops, retained};
 use crate::records::{FilterRow, SubscriptionRow};
 use crate::topics::shape;
 use crate::transaction::Transaction;
@@ -52,7 +52,8 @@ pub(super) fn subscribe(
     Ok(Outcome::Subscribed { filter: row.filter, is_new, since: row.since })
 }
 
-/// Creates a subscription, with a queue if `is_queued`. Returns `None` if there are too many shapes.
+/// Creates a subscription, with a queue if `is_queued`. Returns `None` if there are too many shapes, or disk
+/// space is low.
 fn begin(
     transaction: &mut Transaction<'_>,
     position: Position,
@@ -60,6 +61,9 @@ fn begin(
     is_queued: bool,
 ) -> Result<Option<SubscriptionRow>, ReadError> {
     let Subscribe { session, filter, group, .. } = subscribe;
+    if !transaction.fits_on_disk(1, 0) {
+        return Ok(None);
+    }
     let mut row = SubscriptionRow {
         terms: Vec::new(),
         filter: None,
@@ -67,6 +71,7 @@ fn begin(
         group: *group,
         reads_after: None,
         fetched: None,
+        drops_before: None,
     };
     if !is_queued {
         return Ok(Some(row));
@@ -77,7 +82,11 @@ fn begin(
             groups::join(transaction, of, filter, (*group, position))?;
             Some(position)
         }
-        None => join(transaction, position, session, filter)?,
+        None => join(transaction, position, session, filter)?.map(|queue| {
+            let Drops { evicted, rejected } = queue.drops();
+            row.drops_before = (evicted + rejected > 0).then_some((evicted, rejected));
+            queue.number
+        }),
     };
     Ok(row.filter.is_some().then_some(row))
 }
@@ -114,7 +123,7 @@ fn join(
     position: Position,
     session: &Session<'_>,
     filter: &str,
-) -> Result<Option<Position>, ReadError> {
+) -> Result<Option<FilterRow>, ReadError> {
     let key = keys::filter(session.tenant, filter);
     let row = match transaction.row::<FilterRow>(&key)? {
         Some(row) => FilterRow { subscribers: row.subscribers + 1, only: None, ..row },
@@ -125,13 +134,12 @@ fn join(
             }
             transaction.count_shape(session.tenant, shape, true)?;
             announce(transaction, session.tenant, filter, true);
-            let only = Some(session.number);
-            FilterRow { number: position, subscribers: 1, only, count: 0, first: position, before: 0 }
+            FilterRow::new(position, session.number)
         }
     };
     transaction.put(key, &row);
     transaction.mark(keys::subscriber(session.tenant, row.number, session.number));
-    Ok(Some(row.number))
+    Ok(Some(row))
 }
 
 /// Returns the outcome of a resent subscription. If it is missing, it was rejected or has since been removed.
@@ -189,6 +197,9 @@ fn leave(
 ) -> Result<(), ReadError> {
     if let Some(fetched) = subscription.fetched {
         transaction.mark(keys::abandoned(tenant, fetched));
+        if transaction.has_quotas() {
+            transaction.delete(keys::fetched(tenant, session, filter));
+        }
     }
     let Some(number) = subscription.filter else { return Ok(()) };
     if let Some(group) = subscription.group {
@@ -232,10 +243,10 @@ pub(super) fn fetch(
     let key = keys::subscription(session.tenant, session.number, filter);
     let row = transaction.row::<SubscriptionRow>(&key)?;
     let Some(mut row) = row.filter(|row| row.reads_after.is_some()) else { return Ok(Outcome::Done) };
-    if let Some(filter) = row.filter {
+    if let Some(number) = row.filter {
         for Stands { position: read, topic } in messages.iter().take(FETCHED_MAX) {
             let queue = *row.fetched.get_or_insert(position);
-            publishing::fetch(transaction, session, (queue, filter), topic, *read)?;
+            publishing::fetch(transaction, session, (queue, number, filter), topic, *read)?;
         }
     }
     row.reads_after = next.map(str::to_owned);

@@ -3,7 +3,7 @@
 
 use revoq_rows::{ReadError, Reader as _};
 
-use super::{STEP, claims, discards, groups, publishing, queues, sessions, wills};
+use super::{STEP, claims, discards, groups, publishing, queues, quotas, sessions, wills};
 use crate::Outcome;
 use crate::command::{Command, Purge};
 use crate::entry::Process;
@@ -31,6 +31,9 @@ pub(super) fn perform(
             Ok(Outcome::Done)
         }
         Command::DecideWills(decisions) => wills::decide(transaction, decisions),
+        Command::SetQuotas(limits) => quotas::set(transaction, limits),
+        Command::SetTenantQuota { tenant, settings } => quotas::set_tenant(transaction, tenant, settings),
+        Command::Evict(evict) => quotas::evict(transaction, evict),
         _ => Ok(Outcome::Unknown),
     }
 }

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use revoq_message::{Epoch, Message, Tick};
 use revoq_rows::ReadError;
 
-use super::publishing;
+use super::{Admission, publishing};
 use crate::records::{Author, PendingWillRow, SpokenRow};
 use crate::transaction::Transaction;
 use crate::{Client, Effect, Fingerprint, Outcome, Position, Rule, WILLS_MAX, WillDecision, keys};
@@ -95,7 +95,7 @@ pub(super) fn publish(transaction: &mut Transaction<'_>, tenant: &str, will: &[u
     let mut message = BytesMut::new();
     will.received_at(Tick(transaction.time)).encode(Epoch(0), &mut message);
     let (position, message) = (transaction.advance(), message.freeze());
-    publishing::store(transaction, tenant, position, Position::START, &message)?;
+    publishing::store(transaction, tenant, (position, Position::START), &message, Admission::BestEffort)?;
     let since = transaction.time;
     transaction.put(keys::spoken(position), &SpokenRow { tenant, message: &message, since });
     transaction.effects.push(Effect::Will { tenant: tenant.to_owned(), position, message });

@@ -25,7 +25,7 @@ use revoq_lease::{
 
 use crate::query::{SharedSubscription, Unspoken};
 use crate::wire::{Down, Items, Up};
-use crate::{Command, Effect, Limits, Outcome, Position, Process};
+use crate::{COMMAND_BYTES_PORTABLE, Command, Effect, Limits, Outcome, Position, Process};
 use handovers::Handovers;
 use inbox::Inbox;
 use stream::Stream;
@@ -358,7 +358,7 @@ impl Desk {
                     position: *position,
                     publisher: *publisher,
                     filters: filters.clone(),
-                    message,
+                    message: if message.len() > COMMAND_BYTES_PORTABLE { &[] } else { &message[..] },
                 };
                 self.deliver(filters, &item);
             }
@@ -387,6 +387,7 @@ impl Desk {
             Effect::Will { tenant, position, message } => self.speak(tenant, *position, message),
             Effect::WillPending(will) => self.pending_will = Some(*will),
             Effect::WillsDecided(wills) => self.release_behind(wills),
+            Effect::Dropped { .. } => {}
         }
     }
 

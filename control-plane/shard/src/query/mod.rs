@@ -1,7 +1,10 @@
 //! Read-only queries, which any replica can serve. Each sees the reader's single consistent state.
 
 mod kept;
+mod offline;
 mod pages;
+mod quotas;
+mod resume;
 mod retained;
 mod upkeep;
 mod wills;
@@ -9,15 +12,21 @@ mod wills;
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{ReadError, Reader, decode_row, prefix};
 
+pub use crate::backlog::{Consumer, STALLED_AFTER_MS};
 use crate::command::{Client, Exchange};
 use crate::keys;
 pub use crate::records::{Author, Sums};
-use crate::records::{FilterRow, GroupRow, ProgressRow, SessionRow, SubscriptionRow};
+use crate::records::{FilterRow, GroupRow, SessionRow};
 use crate::{Position, Process};
 pub use kept::{
     Backlog, Kept, Subscribed, away_in, away_with, backlog, devices_with, kept, subscribed, waiting,
 };
+pub use offline::{Offline, offline};
 pub use pages::{Page, Waiting, message, page};
+pub use quotas::{
+    Drops, Queue, drops, evictions, largest_queues, needs_eviction, quota, quota_settings, quotas,
+};
+pub use resume::{in_flight, resumed, subscriptions};
 pub use retained::{Content, Retained, retained};
 pub use upkeep::{Unspoken, claims, credentials, is_due, is_enabled, lingering, processes, unspoken};
 pub use wills::{PendingWill, pending_wills};
@@ -73,7 +82,8 @@ fn each_below(
     below: Vec<u8>,
     mut each: impl FnMut(&[u8], &[u8]) -> Result<bool, ReadError>,
 ) -> Result<(), ReadError> {
-    const PAGE: usize = 1000;
+    // A row may hold a filter of 64 KiB, or a will of twice that.
+    const PAGE: usize = 64;
     let (mut from, to) = prefix(below);
     loop {
         let rows = reader.scan(&from, &to, PAGE)?;
@@ -102,28 +112,6 @@ pub fn session(reader: &dyn Reader, client: &Client<'_>) -> Result<Option<Stored
         ends,
         streams_opened,
     }))
-}
-
-/// Returns the state that the claiming node needs to resume a session.
-pub fn resumed(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Resumed, ReadError> {
-    let mut resumed = Resumed::default();
-    let below = keys::subscriptions(tenant, session);
-    let skip = below.len();
-    each_below(reader, below, |key, bytes| {
-        let SubscriptionRow { terms, filter: number, reads_after, .. } = decode_row(key, bytes)?;
-        let filter = String::from_utf8_lossy(&key[skip..]).into_owned();
-        resumed.subscriptions.push(Subscription { filter, number, terms, reads_after });
-        Ok(true)
-    })?;
-    each_below(reader, keys::all_received(tenant, session), |key, _| {
-        resumed.received.extend(key.last_chunk().map(|bytes| u16::from_be_bytes(*bytes)));
-        Ok(true)
-    })?;
-    let progress = row::<ProgressRow>(reader, &keys::progress(tenant, session))?;
-    if let Some(progress) = progress {
-        (resumed.exchanges, resumed.floor) = (progress.exchanges, progress.floor);
-    }
-    Ok(resumed)
 }
 
 /// Returns the usage counters of a tenant.

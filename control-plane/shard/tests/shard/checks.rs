@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::Decode;
 use revoq_rows::{MemoryStore, decode_row};
+use revoq_shard::quota::MESSAGE_OVERHEAD;
 use revoq_shard::{Fingerprint, Position, Process, query};
 
 /// The fields of a session that other rows duplicate.
@@ -53,6 +54,18 @@ struct FilterRow {
     subscribers: u64,
     #[n(2)]
     only: Option<Position>,
+    #[n(4)]
+    first: Position,
+    #[n(6)]
+    tally: Option<Tally>,
+}
+
+#[derive(Decode)]
+struct Tally {
+    #[n(0)]
+    bytes: u64,
+    #[n(1)]
+    bytes_before: u64,
 }
 
 #[derive(Decode)]
@@ -103,6 +116,7 @@ pub(crate) fn check(store: &MemoryStore) {
         let tenant = Tenant { name, tables: &tables };
         tenant.check_sums(store);
         tenant.check_queues();
+        tenant.check_tallies();
         tenant.check_filters();
         tenant.check_groups();
         tenant.check_sessions(&mut indexed);
@@ -165,6 +179,23 @@ impl Tenant<'_> {
         let filters = filters.map(|(_, row)| row.number).chain(fetched);
         let filters: BTreeSet<_> = filters.chain(self.table(b'G').map(|(key, _)| number(key))).collect();
         assert!(queues.iter().all(|(filter, _)| filters.contains(filter)), "each queue will be emptied");
+    }
+
+    /// Checks that each queue's byte count covers its entries.
+    fn check_tallies(&self) {
+        let cost = |row: &MessageRow<'_>| row.message.len() as u64 + MESSAGE_OVERHEAD;
+        let costs: BTreeMap<_, _> = self.rows(b'M').map(|(key, row)| (number(key), cost(&row))).collect();
+        for (_, row) in [b'F', b'B', b'T'].into_iter().flat_map(|table| self.rows::<FilterRow>(table)) {
+            let Some(tally) = row.tally else { continue };
+            let mut offset = tally.bytes_before;
+            for (key, entry) in self.table(b'Q').filter(|(key, _)| number(key) == row.number) {
+                // Entries from before the rule have no byte count.
+                let Ok((_, before, _)) = decode_row::<(u64, u64, u64)>(key, entry) else { continue };
+                assert!(before >= offset && number(&key[8..]) >= row.first, "the entry is counted");
+                offset = before + costs[&number(&key[8..])];
+            }
+            assert!(offset <= tally.bytes, "the newest entry is counted");
+        }
     }
 
     fn check_filters(&self) {
@@ -234,7 +265,7 @@ impl Tenant<'_> {
             let all = used.chain(held).chain(due);
             indexed.extend(all.map(|(table, prefix)| (table, [prefix, key.clone()].concat())));
         }
-        for table in [b'P', b'I', b'U'] {
+        for table in [b'P', b'I', b'U', b'T'] {
             let of_session = |(key, _): (&[u8], &[u8])| numbers.contains(&number(key));
             assert!(
                 self.table(table).all(of_session),

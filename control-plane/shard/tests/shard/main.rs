@@ -13,6 +13,7 @@ mod model;
 mod oracle;
 mod progress;
 mod publishing;
+mod quotas;
 mod random;
 mod retained;
 mod rig;

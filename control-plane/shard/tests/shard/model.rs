@@ -4,14 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use revoq_credentials::settings::quota::Overflow;
 use revoq_mqtt::QoS;
 use revoq_rows::MemoryStore;
 use revoq_shard::{
     Claim, Client, Command, Detach, Effect, Exchange, Fingerprint, Outcome, Position, Process, Publish,
-    Purge, Session, Subscribe, Sweep, apply, query,
+    Purge, Rule, Session, Subscribe, Sweep, apply, query,
 };
 
 use crate::oracle::Oracle;
+use crate::quotas::quotas;
 use crate::random::Random;
 use crate::retained::found;
 use crate::rig::*;
@@ -50,6 +52,8 @@ struct World {
     payloads: u32,
     /// Whether the limits are high enough that no message is dropped.
     has_room: bool,
+    /// The evictions that effects have reported, and those from before quotas were in force.
+    reported: u64,
 }
 
 impl World {
@@ -73,6 +77,7 @@ impl World {
             log: Vec::new(),
             payloads: 0,
             has_room,
+            reported: 0,
         }
     }
 
@@ -217,7 +222,10 @@ impl World {
                 let tenant = self.random.pick(&TENANTS);
                 let lingering = query::lingering(&self.rig.store, tenant).expect("the rows are read");
                 let sweep = |(filter, until)| Command::Sweep(Sweep { tenant, filter, until });
-                lingering.into_iter().map(sweep).collect()
+                let mut duties: Vec<_> = lingering.into_iter().map(sweep).collect();
+                let evict = |evict| duties.push(Command::Evict(evict));
+                query::evictions(&self.rig.store, tenant, self.rig.time, evict).expect("the rows are read");
+                duties
             }
         }
     }
@@ -261,6 +269,11 @@ impl World {
                 filters.sort();
             }
         }
+        effects.retain(|effect| {
+            let Effect::Dropped { evicted, .. } = effect else { return true };
+            self.reported += evicted;
+            false
+        });
         assert_eq!(effects, self.oracle.effects);
         self.hear(&effects);
     }
@@ -319,10 +332,22 @@ impl World {
                 numbers.eq(expected.subscriptions.iter().map(|(filter, one)| (filter.as_str(), one.number)))
             );
         }
-        let dropped =
-            TENANTS.map(|tenant| query::sums(&self.rig.store, tenant).expect("the rows are read").dropped);
-        assert!(missing.len() as u64 <= dropped.iter().sum(), "what is missing was counted");
+        assert!(missing.len() as u64 <= self.dropped(), "what is missing was counted");
         self.compare_tenants();
+    }
+
+    fn dropped(&self) -> u64 {
+        TENANTS
+            .iter()
+            .map(|tenant| query::sums(&self.rig.store, tenant).expect("the rows are read").dropped)
+            .sum()
+    }
+
+    /// Puts quotas in force, as after an upgrade.
+    fn enable_quotas(&mut self) {
+        self.reported = self.dropped();
+        let limits = quotas(Overflow::DropOldest, if self.has_room { 1 << 30 } else { 700 });
+        self.apply(&[(None, 1, encoded(&[Command::Enable(Rule::Quotas), Command::SetQuotas(limits)]))]);
     }
 
     fn compare_tenants(&mut self) {
@@ -387,7 +412,7 @@ impl World {
         }
         // No node confirms the wills, so their rows remain.
         assert!(
-            self.rig.tables("").chars().all(|table| "LN".contains(table)),
+            self.rig.tables("").chars().all(|table| "LNEQ".contains(table)),
             "{} are left",
             self.rig.tables("")
         );
@@ -400,11 +425,17 @@ fn query_is_kept(rig: &Rig, session: Session<'_>) -> bool {
     revoq_rows::Reader::get(&rig.store, &key).expect("the rows are read").is_some()
 }
 
-fn run(seed: u64, has_room: bool) {
+/// Returns the number of evictions under quotas, which come into force before step `upgrade`.
+fn run(seed: u64, has_room: bool, upgrade: Option<u64>) -> u64 {
     println!("seed {seed}");
     let mut world = World::new(seed, has_room);
     let mut copy: Option<(u64, MemoryStore)> = None;
+    let mut dropped_before = 0;
     for step in 0..120 {
+        if upgrade == Some(step) {
+            world.enable_quotas();
+            dropped_before = world.reported;
+        }
         world.step();
         if step % 10 == 0 {
             world.compare();
@@ -421,14 +452,22 @@ fn run(seed: u64, has_room: bool) {
         copy.commit(&apply(&copy, index, entry).expect("the rows are read").writes);
     }
     assert!(copy == world.rig.store, "a replica that starts from a copy has the same rows");
+    assert_eq!(world.reported, upgrade.map_or(0, |_| world.dropped()), "every eviction is reported");
+    world.reported - dropped_before
 }
 
 #[test]
 fn random_commands_do_what_they_should() {
-    (0..60).for_each(|seed| run(seed, true));
+    (0..60).for_each(|seed| _ = run(seed, true, (seed % 2 == 1).then_some(seed)));
 }
 
 #[test]
 fn what_makes_way_is_counted() {
-    (0..30).for_each(|seed| run(seed, false));
+    (0..30).for_each(|seed| _ = run(seed, false, None));
+}
+
+#[test]
+fn evictions_under_quotas_are_counted() {
+    let evicted: u64 = (0..30).map(|seed| run(seed, false, Some(2 * seed))).sum();
+    assert!(evicted > 30, "only {evicted} evictions were exercised");
 }

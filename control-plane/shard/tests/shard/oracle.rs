@@ -8,7 +8,7 @@ use bytes::Bytes;
 use revoq_message::{Epoch, Message, SubscriptionTerms, Tick};
 use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
 use revoq_shard::{
-    Claim, Client, Command, Detach, Effect, Exchange, Fingerprint, Outcome, Position, Process, Publish,
+    Claim, Client, Command, Detach, Effect, Exchange, Fingerprint, Outcome, Position, Process, Publish, Rule,
     Session, Subscribe,
 };
 
@@ -149,7 +149,9 @@ impl Oracle {
                     self.end(&name);
                 }
             }
-            Command::Sweep(_) => {}
+            // The model keeps evicted messages, and the comparison accounts for them.
+            Command::Sweep(_) | Command::Enable(Rule::Quotas) | Command::SetQuotas(_) | Command::Evict(_) => {
+            }
             other => panic!("{other:?} is not the leader's"),
         }
         self.effects.push(Effect::Answer { to: None, number, position, outcome: Outcome::Done });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use revoq_lease::Proof;
 use revoq_shard::leader::{Desk, Output};
-use revoq_shard::query::Sums;
+use revoq_shard::query::{Drops, Sums};
 use revoq_shard::{Command, Effect, Process};
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
@@ -15,9 +15,10 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 use tonic::Status;
 use tracing::{debug, warn};
 
+use super::drops::DropLog;
 use super::reads::{self, Filters, Look};
 use super::streams::{Arrivals, Heard, Link};
-use super::{Backing, Chore, LIMITS, Published, frames, purges, rules, wills};
+use super::{Backing, Chore, LIMITS, Published, frames, purges, quotas, rules, wills};
 use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::lease::moment;
@@ -84,6 +85,7 @@ pub(super) struct Driver {
     will_fired: Arc<Notify>,
     news: JoinSet<News>,
     announcing: Arc<Semaphore>,
+    drops: DropLog,
     is_looking: bool,
     is_sweeping: bool,
 }
@@ -112,6 +114,10 @@ impl Driver {
         let mut news = JoinSet::new();
         news.spawn(purges::follow(Arc::clone(&backing), chores.0.clone()).map(News::Followed));
         let ((urgent, urgent_chores), will_fired) = (mpsc::channel(1), Arc::new(Notify::new()));
+        news.spawn(
+            quotas::commit_limits(Arc::clone(&backing), urgent.clone()).map(|()| News::Followed(Ok(()))),
+        );
+        news.spawn(quotas::evict(Arc::clone(&backing), chores.0.clone()).map(News::Followed));
         news.spawn(rules::enable(Arc::clone(&backing), urgent.clone()).map(News::Followed));
         news.spawn(
             wills::authorize(Arc::clone(&backing), Arc::clone(&will_fired), urgent).map(News::Followed),
@@ -128,6 +134,7 @@ impl Driver {
             will_fired,
             news,
             announcing: Arc::new(Semaphore::new(ANNOUNCED_AT_ONCE)),
+            drops: DropLog::default(),
             is_looking: false,
             is_sweeping: false,
         })
@@ -213,6 +220,7 @@ impl Driver {
 
     /// Begins to look at what time brings.
     fn look(&mut self) {
+        self.drops.flush_if_due();
         self.desk.handle_lease(moment(), self.backing.plane.leases.lease());
         if !std::mem::replace(&mut self.is_looking, true) {
             let backing = Arc::clone(&self.backing);
@@ -233,8 +241,16 @@ impl Driver {
         for (index, effects) in entries.iter().filter(|(index, _)| *index > self.applied) {
             self.desk.handle_applied(now, *index, effects);
             let is_answer = |effect: &&Effect| matches!(effect, Effect::Answer { to: Some(_), .. });
-            if effects.iter().any(|effect| matches!(effect, Effect::WillPending(_))) {
-                self.will_fired.notify_one();
+            for effect in effects {
+                match effect {
+                    Effect::WillPending(_) => self.will_fired.notify_one(),
+                    Effect::Dropped { tenant, evicted, rejected } => {
+                        figures.evicted.inc_by(*evicted);
+                        figures.rejected.inc_by(*rejected);
+                        self.drops.add(tenant, Drops { evicted: *evicted, rejected: *rejected });
+                    }
+                    _ => {}
+                }
             }
             figures.entries.inc();
             figures.commands.inc_by(effects.iter().filter(is_answer).count() as u64);
@@ -305,7 +321,7 @@ impl Driver {
             Heard::Opened(process, link) => self.open(process, link),
             Heard::Frame { node, stream, items } => {
                 if self.served.get(&node).is_some_and(|served| served.link.stream == stream) {
-                    let heard = frames::fitting(&items)
+                    let heard = frames::fitting(&items, &self.backing.plane)
                         .and_then(|items| self.desk.handle_frame(moment(), node, &items));
                     if let Err(error) = heard {
                         self.end(node, stream, Status::invalid_argument(format!("items: {error}")));
@@ -350,6 +366,7 @@ impl Drop for Driver {
         let figures = &self.backing.plane.counts().messages;
         figures.streams.set(0);
         figures.set_stored(&[]);
+        figures.set_usage(0, 0.0);
     }
 }
 

@@ -1,11 +1,13 @@
-//! What the leader of messages counts.
+//! The metrics of the message log and its disk.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use revoq_consensus::Disk;
 use revoq_credentials::will::WillDenial;
 use revoq_shard::query::Sums;
 
@@ -15,6 +17,11 @@ pub(crate) struct Figures {
     pub(super) entries: Counter<u64, AtomicU64>,
     pub(super) commands: Counter<u64, AtomicU64>,
     pub(super) streams: Gauge<i64, AtomicI64>,
+    pub(super) evicted: Counter<u64, AtomicU64>,
+    pub(super) rejected: Counter<u64, AtomicU64>,
+    queued_bytes: Gauge<i64, AtomicI64>,
+    quota_used: Gauge<f64, AtomicU64>,
+    disk: [Gauge<i64, AtomicI64>; DISK.len()],
     dropped_wills: Family<[(&'static str, &'static str); 1], Counter>,
     /// What all tenants have, as the state says.
     stored: [Gauge<i64, AtomicI64>; STORED.len()],
@@ -31,9 +38,19 @@ const STORED: [(&str, &str, Count); 5] = [
     ("messages_expired", "Messages that ever expired while they waited", |sums| sums.expired),
 ];
 
+type Size = fn(&Disk) -> u64;
+
+/// The name, help text and source of each disk gauge.
+const DISK: [(&str, &str, Size); 3] = [
+    ("disk_free_bytes", "Free space on the file system of the data directory", |disk| disk.available),
+    ("disk_size_bytes", "Size of the file system of the data directory", |disk| disk.total),
+    ("disk_reserve_bytes", "Space reserved for the credential store", Disk::reserve),
+];
+
 impl Figures {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let Figures { entries, commands, streams, dropped_wills, stored } = self;
+        let Figures { entries, commands, streams, dropped_wills, stored, .. } = self;
+        self.register_quotas(registry);
         registry.register("messages_entries", "Entries of messages applied while leading", entries.clone());
         registry.register(
             "messages_commands",
@@ -56,6 +73,36 @@ impl Figures {
         }
         for ((name, help, _), gauge) in STORED.iter().zip(stored) {
             registry.register(*name, *help, gauge.clone());
+        }
+    }
+
+    fn register_quotas(&self, registry: &mut Registry) {
+        let help = "Queued messages evicted because of a quota, while leading";
+        registry.register("messages_evicted", help, self.evicted.clone());
+        let help = "Messages not stored because of a quota or low disk space, while leading";
+        registry.register("messages_rejected", help, self.rejected.clone());
+        registry.register(
+            "messages_queued_bytes",
+            "Bytes charged for queued messages",
+            self.queued_bytes.clone(),
+        );
+        let help = "Quota usage of the fullest tenant or of the cluster, whichever is higher";
+        registry.register("messages_quota_used_ratio", help, self.quota_used.clone());
+        for ((name, help, _), gauge) in DISK.iter().zip(&self.disk) {
+            registry.register(*name, *help, gauge.clone());
+        }
+    }
+
+    pub(super) fn set_usage(&self, queued_bytes: u64, used_ratio: f64) {
+        self.queued_bytes.set(i64::try_from(queued_bytes).unwrap_or(i64::MAX));
+        self.quota_used.set(used_ratio);
+    }
+
+    /// Updates the disk gauges from the file system that holds `path`. They keep their values if that fails.
+    pub(crate) fn measure_disk(&self, path: &Path) {
+        let Ok(disk) = Disk::of(path) else { return };
+        for ((_, _, size), gauge) in DISK.iter().zip(&self.disk) {
+            gauge.set(i64::try_from(size(&disk)).unwrap_or(i64::MAX));
         }
     }
 

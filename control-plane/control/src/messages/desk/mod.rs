@@ -10,10 +10,13 @@
 //! earlier leaders have committed, and dropped with the lead, which ends all streams: broker nodes say again at the next leader
 //! what was not answered.
 
+mod disks;
 mod driver;
+mod drops;
 mod figures;
 mod frames;
 mod purges;
+mod quotas;
 mod reads;
 mod rules;
 mod streams;
@@ -23,7 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_consensus::Group;
-use revoq_shard::{Command, Discard, Limits, Position, Purge, Rule, Sweep, WillDecision};
+use revoq_credentials::settings::quota::QuotaSettings;
+use revoq_shard::{Command, Discard, Evict, Limits, Position, Purge, Quotas, Rule, Sweep, WillDecision};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -37,7 +41,7 @@ pub(crate) use figures::Figures;
 use streams::Heard;
 pub(crate) use streams::{Arrivals, Reception};
 
-/// What each tenant may have.
+/// The limits of each tenant until every node supports quotas.
 const LIMITS: Limits = Limits {
     queue_messages: 100_000,
     queue_bytes: 4 * 1024 * 1024 * 1024,
@@ -71,6 +75,12 @@ enum Chore {
     },
     Enable(Rule),
     DecideWills(Vec<WillDecision>),
+    SetQuotas(Quotas),
+    SetTenantQuota {
+        tenant: String,
+        settings: QuotaSettings,
+    },
+    Evict(Evict),
 }
 
 impl Chore {
@@ -86,6 +96,11 @@ impl Chore {
             }
             Chore::Enable(rule) => Command::Enable(*rule),
             Chore::DecideWills(decisions) => Command::DecideWills(decisions.clone()),
+            Chore::SetQuotas(quotas) => Command::SetQuotas(*quotas),
+            Chore::SetTenantQuota { tenant, settings } => {
+                Command::SetTenantQuota { tenant, settings: *settings }
+            }
+            Chore::Evict(evict) => Command::Evict(evict.clone()),
         }
     }
 }

@@ -15,8 +15,11 @@ use crate::error::Error;
 use crate::plane::{ACTOR, Plane};
 
 /// A feature in use keeps out the nodes that would diverge under its rule.
-const RULES: [(Rule, Feature); 2] =
-    [(Rule::AuthorizeWills, Feature::WillAuthorization), (Rule::SearchAllMembers, Feature::MemberSearch)];
+const RULES: [(Rule, Feature); 3] = [
+    (Rule::AuthorizeWills, Feature::WillAuthorization),
+    (Rule::SearchAllMembers, Feature::MemberSearch),
+    (Rule::Quotas, Feature::Quotas),
+];
 /// How often a log that has never served a broker node is checked.
 const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
 /// How often the nodes of a cluster that is being upgraded are queried.

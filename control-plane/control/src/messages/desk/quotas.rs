@@ -1,0 +1,139 @@
+//! The leader's quota tasks: one commits the limits, and one evicts from tenants that exceed them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoq_credentials::query as credentials;
+use revoq_credentials::settings::quota::QuotaSettings;
+use revoq_rows::Reader;
+use revoq_shard::query::{self, Sums};
+use revoq_shard::quota::DiskSpace;
+use revoq_shard::{Quotas, Rule};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, warn};
+
+use super::disks::Disks;
+use super::{Backing, Chore};
+use crate::blocking::off_the_workers;
+use crate::error::Error;
+
+/// How often the settings, the disks and the tenants' usage are checked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum time between two warnings about low disk space.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The result of one check.
+#[derive(Default)]
+struct Review {
+    /// The commands that bring the committed limits up to date.
+    changes: Vec<Chore>,
+    queued_bytes: u64,
+    used_ratio: f64,
+}
+
+/// Keeps the committed limits and the quota metrics up to date. Returns when the driver has stopped.
+pub(super) async fn commit_limits(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) {
+    let (mut disks, mut warned_at) = (Disks::default(), None);
+    loop {
+        let spaces = disks.survey(&backing).await;
+        let low = spaces.iter().find(|(_, space)| space.spare == 0).map(|(node, _)| *node);
+        if let Some(replica) = low
+            && warned_at.is_none_or(|then: Instant| then.elapsed() >= WARNING_INTERVAL)
+        {
+            warned_at = Some(Instant::now());
+            warn!(
+                replica,
+                "a replica is low on disk space, so publishes that would grow the message log are rejected; \
+                 enlarge its volume, or purge sessions (`revoqctl session queues` lists the largest queues)"
+            );
+        }
+        let (state, spaces) = (Arc::clone(&backing), spaces.into_values().collect::<Vec<_>>());
+        match off_the_workers(move || review(&state, &spaces)).await {
+            Ok(Review { changes, queued_bytes, used_ratio }) => {
+                backing.plane.counts().messages.set_usage(queued_bytes, used_ratio);
+                for change in changes {
+                    if chores.send(change).await.is_err() {
+                        return;
+                    }
+                }
+            }
+            Err(error) => debug!(%error, "cannot review the quotas"),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn review(backing: &Backing, disks: &[DiskSpace]) -> Result<Review, Error> {
+    let (log, mut review) = (backing.group.reader()?, Review::default());
+    let mut tenants = Vec::new();
+    for tenant in query::tenants(&log)? {
+        let sums = query::sums(&log, &tenant)?;
+        review.queued_bytes += sums.queue_usage();
+        if let Some(quota) = query::quota(&log, &tenant)? {
+            let queued = ratio(sums.queue_usage(), quota.queue_bytes);
+            review.used_ratio =
+                review.used_ratio.max(queued).max(ratio(sums.retained_usage(), quota.retained_bytes));
+        }
+        tenants.push(sums);
+    }
+    if disks.is_empty() || !query::is_enabled(&log, Rule::Quotas)? {
+        return Ok(review);
+    }
+    let settings = backing.plane.stale_read()?;
+    // These come first, so that a tenant is never subject to the cluster's values instead of its own.
+    review.changes = tenant_changes(&log, credentials::tenant_quota_settings(&settings)?)?;
+    let committed = query::quotas(&log)?;
+    let derived =
+        Quotas::derive(committed.as_ref(), &credentials::quota_settings(&settings, None)?, disks, &tenants);
+    review.used_ratio =
+        review.used_ratio.max(ratio(tenants.iter().map(Sums::usage).sum(), derived.total_bytes));
+    review.changes.extend((committed != Some(derived)).then_some(Chore::SetQuotas(derived)));
+    Ok(review)
+}
+
+fn tenant_changes(
+    log: &dyn Reader,
+    mut wanted: BTreeMap<String, QuotaSettings>,
+) -> Result<Vec<Chore>, Error> {
+    for (tenant, committed) in query::quota_settings(log)? {
+        if *wanted.entry(tenant.clone()).or_default() == committed {
+            wanted.remove(&tenant);
+        }
+    }
+    Ok(wanted.into_iter().map(|(tenant, settings)| Chore::SetTenantQuota { tenant, settings }).collect())
+}
+
+fn ratio(used: u64, limit: u64) -> f64 {
+    used as f64 / limit.max(1) as f64
+}
+
+/// Evicts from tenants that exceed their quota.
+///
+/// # Errors
+/// Returns only if the state cannot be read.
+pub(super) async fn evict(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -> Result<(), Error> {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let (backing, chores) = (Arc::clone(&backing), chores.clone());
+        off_the_workers(move || submit_evictions(&backing, &chores)).await?;
+    }
+}
+
+fn submit_evictions(backing: &Backing, chores: &mpsc::Sender<Chore>) -> Result<(), Error> {
+    let log = backing.group.reader()?;
+    // Sending fails only after the driver has stopped.
+    let submit = |chore| drop(chores.blocking_send(chore));
+    for tenant in query::tenants(&log)? {
+        if !query::needs_eviction(&log, &tenant)? {
+            continue;
+        }
+        // Messages that no session needs go first. If that frees enough, the evictions do nothing.
+        for (filter, until) in query::lingering(&log, &tenant)? {
+            submit(Chore::Sweep { tenant: tenant.clone(), filter, until });
+        }
+        query::evictions(&log, &tenant, backing.plane.clock.stamp().0, |evict| submit(Chore::Evict(evict)))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! The largest queues of the message log, and the tenants' use of their quotas.
+
+use std::cmp::Reverse;
+
+use revoq_credentials::TenantName;
+use revoq_shard::Quota;
+use revoq_shard::query::{self as log, Queue, Sums};
+
+use super::Operations;
+use super::kept::NOT_IN_THE_LOG;
+use crate::access::{Action, Caller, Reach};
+use crate::blocking::off_the_workers;
+use crate::error::Error;
+
+const LIMIT_DEFAULT: usize = 20;
+const LIMIT_MAX: usize = 1000;
+
+/// See [`Operations::list_queues`].
+#[derive(Default)]
+pub(crate) struct Queues {
+    /// Each queue with its tenant, largest first.
+    pub(crate) queues: Vec<(String, Queue)>,
+    /// The tenants with the most queued bytes, largest first. The quota is `None` until quotas are enabled.
+    pub(crate) tenants: Vec<(String, Sums, Option<Quota>)>,
+}
+
+impl Operations {
+    /// Lists up to `limit` queues and tenants, within one tenant or all that the caller may see.
+    pub(crate) async fn list_queues(
+        &self,
+        caller: &Caller,
+        tenant: Option<TenantName>,
+        limit: u32,
+    ) -> Result<Queues, Error> {
+        let reach = tenant.as_ref().map_or(Reach::Visible, Reach::Tenant);
+        let permit = self.access.permit(caller, Action::ListQueues, reach)?;
+        let tenant = tenant.or_else(|| permit.tenant().cloned());
+        let limit = if limit == 0 { LIMIT_DEFAULT } else { LIMIT_MAX.min(limit as usize) };
+        let (state, now) = (self.read_messages(permit, NOT_IN_THE_LOG).await?.messages, self.now());
+        off_the_workers(move || {
+            let tenants = match tenant {
+                Some(tenant) => vec![tenant.to_string()],
+                None => log::tenants(&state)?,
+            };
+            let mut found = Queues::default();
+            for tenant in tenants {
+                let queues = log::largest_queues(&state, &tenant, now.0, limit)?;
+                found.queues.extend(queues.into_iter().map(|queue| (tenant.clone(), queue)));
+                found.queues.sort_by_key(|(_, queue)| Reverse(queue.bytes));
+                found.queues.truncate(limit);
+                let (sums, quota) = (log::sums(&state, &tenant)?, log::quota(&state, &tenant)?);
+                found.tenants.push((tenant, sums, quota));
+            }
+            found.tenants.sort_by_key(|(_, sums, _)| Reverse(sums.queue_usage()));
+            found.tenants.truncate(limit);
+            Ok(found)
+        })
+        .await
+    }
+}

@@ -1,0 +1,248 @@
+//! Admission and eviction under [`Rule::Quotas`]. [`crate::quota`] gives the overview.
+
+use revoq_credentials::settings::quota::{Overflow, QuotaSettings};
+use revoq_rows::{ReadError, Reader as _};
+
+use super::{STEP, queues};
+use crate::backlog::{self, Consumer};
+use crate::command::{EVICTED_QUEUES_MAX, Evict};
+use crate::records::{FilterRow, Queued};
+use crate::transaction::Transaction;
+use crate::{Outcome, Position, Quota, Quotas, Rule, keys};
+
+/// The number of a queue's subscribers that are checked for one that consumes.
+const SUBSCRIBERS_CHECKED: usize = 8;
+/// While disk space is low, a queue that is being consumed accepts messages up to this size. They are usually deleted
+/// before they reach a table file.
+const LOW_DISK_QUEUE_BYTES: u64 = 1024 * 1024;
+/// The limit for all such queues together.
+const LOW_DISK_OVERDRAFT: i64 = 8 * 1024 * 1024;
+/// A full queue frees a sixteenth of its size at a time, up to this many bytes, because finding its oldest message
+/// costs more than evicting it.
+const BATCH_BYTES_MAX: u64 = 1024 * 1024;
+/// A queue is measured at least once in this many messages, so that scans start after most of its deleted entries.
+const MEASURE_EVERY: u64 = 4096;
+/// The number of queue entries read at a time.
+const CHUNK: usize = 64;
+
+/// A bound on the work of evictions: of one [`Evict`] step, or of all publishes in one entry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Budget {
+    messages: usize,
+    bytes: u64,
+}
+
+impl Budget {
+    pub(crate) const FULL: Budget = Budget { messages: 4 * STEP, bytes: 16 * 1024 * 1024 };
+
+    fn is_spent(&self) -> bool {
+        self.messages == 0 || self.bytes == 0
+    }
+}
+
+/// How a message is treated by a queue that rejects it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// The publisher can be told, so the message goes to all of its queues or to none: see [`rejects`].
+    AllOrNone,
+    /// Nobody can be told, so only that queue misses the message.
+    BestEffort,
+    /// The message was queued already and takes no additional space, so no limit applies.
+    Moved,
+}
+
+enum Verdict {
+    Fits,
+    /// The message fits once the queue is reduced to this size.
+    Evict {
+        bytes: u64,
+        messages: u64,
+    },
+    Reject,
+}
+
+pub(super) fn set(transaction: &mut Transaction<'_>, quotas: &Quotas) -> Result<Outcome, ReadError> {
+    if !transaction.is_enabled(Rule::Quotas)? {
+        return Ok(Outcome::Unknown);
+    }
+    transaction.set_quotas(*quotas);
+    Ok(Outcome::Done)
+}
+
+pub(super) fn set_tenant(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    settings: &QuotaSettings,
+) -> Result<Outcome, ReadError> {
+    if !transaction.is_enabled(Rule::Quotas)? || !keys::is_tenant(tenant) {
+        return Ok(Outcome::Unknown);
+    }
+    transaction.set_quota_settings(tenant, *settings);
+    Ok(Outcome::Done)
+}
+
+/// Returns whether any of `queues` rejects a message, and if so counts the rejection.
+pub(super) fn rejects(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    queues: &mut [(Vec<u8>, FilterRow)],
+    cost: u64,
+) -> Result<bool, ReadError> {
+    let mut is_rejected = false;
+    for (key, row) in queues {
+        if matches!(verdict(transaction, tenant, row, cost)?, Verdict::Reject) {
+            row.tally().rejected += 1;
+            transaction.put(key.clone(), row);
+            is_rejected = true;
+        }
+    }
+    if is_rejected {
+        transaction.count_rejected(tenant)?;
+    }
+    Ok(is_rejected)
+}
+
+/// Adds a message to those of `queues` that accept it, and returns them.
+pub(super) fn enqueue(
+    transaction: &mut Transaction<'_>,
+    (tenant, position): (&str, Position),
+    queues: Vec<(Vec<u8>, FilterRow)>,
+    cost: u64,
+    admission: Admission,
+) -> Result<Vec<Queued>, ReadError> {
+    let mut queued = Vec::with_capacity(queues.len());
+    for (key, mut row) in queues {
+        match (verdict(transaction, tenant, &mut row, cost)?, admission) {
+            (Verdict::Reject, Admission::BestEffort) => {
+                row.tally().rejected += 1;
+                transaction.put(key, &row);
+                transaction.count_rejected(tenant)?;
+                continue;
+            }
+            (Verdict::Evict { bytes, messages }, Admission::AllOrNone | Admission::BestEffort) => {
+                let mut budget = transaction.eviction_budget;
+                let is_enough = |row: &FilterRow, _| row.bytes() <= bytes && row.messages() <= messages;
+                evict_oldest(transaction, tenant, &mut row, &mut budget, is_enough)?;
+                transaction.eviction_budget = budget;
+            }
+            _ => {}
+        }
+        let entry = row.push(cost, transaction.time);
+        transaction.put(keys::queued(tenant, row.number, position), &entry);
+        transaction.put(key, &row);
+        queued.push(Queued { filter: row.number, only: row.only });
+    }
+    Ok(queued)
+}
+
+fn verdict(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    row: &mut FilterRow,
+    cost: u64,
+) -> Result<Verdict, ReadError> {
+    let Some(quota) = transaction.quota(tenant)? else { return Ok(Verdict::Fits) };
+    // The row's own figures are upper bounds, and usually show that the message fits.
+    let is_measured = row.tally.is_some() && row.count % MEASURE_EVERY != 0;
+    if is_measured && matches!(compare(transaction, (tenant, &quota), row, Some(0), cost)?, Verdict::Fits) {
+        return Ok(Verdict::Fits);
+    }
+    let oldest = backlog::measure(transaction, tenant, row)?;
+    if oldest.is_none() {
+        row.first = row.first.max(Position::new(transaction.last().index(), 0));
+    }
+    compare(transaction, (tenant, &quota), row, oldest, cost)
+}
+
+/// Compares a queue with the limits. `oldest` is when its oldest message was enqueued.
+fn compare(
+    transaction: &mut Transaction<'_>,
+    (tenant, quota): (&str, &Quota),
+    row: &FilterRow,
+    oldest: Option<u64>,
+    cost: u64,
+) -> Result<Verdict, ReadError> {
+    let usage = transaction.sums(tenant)?.queue_usage();
+    let (is_over_quota, is_disk_low) = (usage + cost > quota.threshold(), !transaction.fits_on_disk(cost, 0));
+    let is_consumed = (is_over_quota || is_disk_low)
+        && backlog::consumers(transaction, (tenant, row), (oldest, transaction.time), SUBSCRIBERS_CHECKED)?
+            .contains(&Consumer::Consuming);
+    let size = row.bytes();
+    let is_transient =
+        is_consumed && size <= LOW_DISK_QUEUE_BYTES && transaction.fits_on_disk(cost, LOW_DISK_OVERDRAFT);
+    if cost > quota.threshold() || (is_disk_low && !is_transient) {
+        return Ok(Verdict::Reject);
+    }
+    let is_too_large = is_over_quota && size + cost > quota.allowance(usage, is_consumed);
+    let limit = quota.queue_messages.max(1);
+    let is_too_long = row.messages() >= limit;
+    Ok(match quota.overflow {
+        _ if !is_too_large && !is_too_long => Verdict::Fits,
+        Overflow::Reject => Verdict::Reject,
+        Overflow::DropOldest => {
+            let batch = cost.max((size / 16).min(BATCH_BYTES_MAX));
+            Verdict::Evict {
+                bytes: if is_too_large { size.saturating_sub(batch) } else { u64::MAX },
+                messages: if is_too_long { limit - limit / 8 - 1 } else { u64::MAX },
+            }
+        }
+    })
+}
+
+/// Runs one step of [`crate::Command::Evict`].
+pub(super) fn evict(transaction: &mut Transaction<'_>, evict: &Evict) -> Result<Outcome, ReadError> {
+    let Evict { tenant, keep_bytes, queues } = evict;
+    let mut budget = Budget::FULL;
+    for queue in queues.iter().take(EVICTED_QUEUES_MAX) {
+        let Some(key) = keys::of_queue(tenant, &queue.0) else { return Ok(Outcome::Unknown) };
+        let Some(mut row) = transaction.row::<FilterRow>(&key)? else { continue };
+        // The settings or the usage may have changed since the leader selected the queue.
+        let quota = transaction.quota(tenant)?.filter(|quota| quota.overflow == Overflow::DropOldest);
+        let Some(target) = quota.map(|quota| quota.target()) else { break };
+        if transaction.sums(tenant)?.queue_usage() <= target {
+            break;
+        }
+        backlog::measure(transaction, tenant, &mut row)?;
+        let is_enough = |row: &FilterRow, usage| row.bytes() <= *keep_bytes || usage <= target;
+        evict_oldest(transaction, tenant, &mut row, &mut budget, is_enough)?;
+        transaction.put(key, &row);
+        if budget.is_spent() {
+            return Ok(Outcome::More);
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Evicts the oldest messages of a measured queue until it is empty, the budget is spent, or `is_enough` holds for
+/// the queue and the tenant's usage.
+fn evict_oldest(
+    transaction: &mut Transaction<'_>,
+    tenant: &str,
+    row: &mut FilterRow,
+    budget: &mut Budget,
+    is_enough: impl Fn(&FilterRow, u64) -> bool,
+) -> Result<(), ReadError> {
+    while !budget.is_spent() {
+        let (from, to) = row.range(tenant);
+        let entries = transaction.scan(&from, &to, CHUNK)?;
+        for (key, entry) in &entries {
+            row.begin_at(key, entry)?;
+            if budget.is_spent() || is_enough(row, transaction.sums(tenant)?.queue_usage()) {
+                return Ok(());
+            }
+            let (_, len) =
+                queues::remove(transaction, tenant, row.first, |queued| queued.filter == row.number)?;
+            *budget =
+                Budget { messages: budget.messages - 1, bytes: budget.bytes.saturating_sub(len as u64) };
+            row.tally().evicted += 1;
+            transaction.count_evicted(tenant)?;
+            // The next scan need not step over this deletion.
+            row.first = Position(row.first.0 + 1);
+        }
+        if entries.len() < CHUNK {
+            row.clear();
+            break;
+        }
+    }
+    Ok(())
+}

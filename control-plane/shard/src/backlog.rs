@@ -1,0 +1,151 @@
+//! The size of a queue, and whether it is being consumed.
+//!
+//! Removing a message does not update its queue's row. Instead, each queue entry records how many messages and bytes
+//! were enqueued before it, so reading the oldest entry gives the size of the queue. Messages that were finished
+//! out of order count until all older ones are gone.
+
+use revoq_rows::{ReadError, Reader, decode, decode_row, prefix};
+
+use crate::records::{Activity, FilterRow, MessageRow, ProgressRow, Tally};
+use crate::{Position, keys, quota};
+
+/// A connected client is stalled if a message has waited this long and the client has finished none meanwhile, in ms.
+pub const STALLED_AFTER_MS: u64 = 10_000;
+/// The number of messages from which the size of those without a byte count is estimated.
+const SAMPLES: usize = 8;
+
+/// How the subscribers of a queue keep up with it, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Consumer {
+    /// Connected, and acknowledging messages.
+    Consuming,
+    /// Connected, but see [`STALLED_AFTER_MS`].
+    Stalled,
+    /// Not connected.
+    Offline,
+}
+
+impl FilterRow {
+    /// Creates an empty queue for one session.
+    pub(crate) fn new(number: Position, session: Position) -> FilterRow {
+        FilterRow {
+            number,
+            subscribers: 1,
+            only: Some(session),
+            count: 0,
+            first: number,
+            before: 0,
+            tally: None,
+        }
+    }
+
+    /// An upper bound on the number of queued messages.
+    pub(crate) fn messages(&self) -> u64 {
+        self.count - self.before
+    }
+
+    /// An upper bound on the bytes charged for the queued messages, once the row has been [measured](measure).
+    pub(crate) fn bytes(&self) -> u64 {
+        self.tally.map_or(0, |tally| {
+            tally.bytes - tally.bytes_before + tally.uncounted.saturating_sub(self.before) * tally.estimate
+        })
+    }
+
+    pub(crate) fn tally(&mut self) -> &mut Tally {
+        self.tally.get_or_insert(Tally { uncounted: self.count, ..Tally::default() })
+    }
+
+    /// Accounts for a new message, and returns the value of its queue entry.
+    pub(crate) fn push(&mut self, cost: u64, time: u64) -> (u64, u64, u64) {
+        let entry = (self.count, self.tally().bytes, time);
+        self.tally().bytes += cost;
+        self.count += 1;
+        entry
+    }
+
+    /// Records that this queue entry is the oldest. Returns when it was enqueued, or 0 if that is unknown.
+    pub(crate) fn begin_at(&mut self, key: &[u8], entry: &[u8]) -> Result<u64, ReadError> {
+        // Entries from before `Rule::Quotas` hold only the count.
+        let (before, bytes_before, time): (u64, u64, u64) = match decode(entry) {
+            Ok(before) => (before, 0, 0),
+            Err(_) => decode_row(key, entry)?,
+        };
+        (self.first, self.before) = (keys::last_number(key)?, before);
+        self.tally().bytes_before = bytes_before;
+        Ok(time)
+    }
+
+    /// Records that the queue is empty.
+    pub(crate) fn clear(&mut self) {
+        self.before = self.count;
+        let tally = self.tally();
+        tally.bytes_before = tally.bytes;
+    }
+
+    /// The range of keys that holds the queue's entries.
+    pub(crate) fn range(&self, tenant: &str) -> (Vec<u8>, Vec<u8>) {
+        (keys::queued(tenant, self.number, self.first), keys::queued(tenant, self.number, Position(u64::MAX)))
+    }
+}
+
+/// Brings the size of a queue up to date. Returns when its oldest message was enqueued, or `None` if it is empty.
+pub(crate) fn measure(
+    reader: &dyn Reader,
+    tenant: &str,
+    row: &mut FilterRow,
+) -> Result<Option<u64>, ReadError> {
+    let (from, to) = row.range(tenant);
+    let oldest = if row.messages() == 0 { None } else { reader.scan(&from, &to, 1)?.pop() };
+    let Some((key, entry)) = oldest else {
+        row.clear();
+        return Ok(None);
+    };
+    let time = row.begin_at(&key, &entry)?;
+    let Tally { uncounted, estimate, .. } = *row.tally();
+    if row.before < uncounted && estimate == 0 {
+        let estimate = mean_cost(reader, tenant, (&key, &to))?;
+        row.tally().estimate = estimate;
+    }
+    Ok(Some(time))
+}
+
+fn mean_cost(reader: &dyn Reader, tenant: &str, (from, to): (&[u8], &[u8])) -> Result<u64, ReadError> {
+    let (entries, mut sum) = (reader.scan(from, to, SAMPLES)?, 0);
+    for (entry, _) in &entries {
+        let key = keys::message(tenant, keys::last_number(entry)?);
+        if let Some(row) = reader.get(&key)? {
+            sum += quota::cost(decode_row::<MessageRow<'_>>(&key, &row)?.message.len());
+        }
+    }
+    Ok(sum / entries.len().max(1) as u64)
+}
+
+/// Returns the state of up to `limit` subscribers of a queue at `time`. `oldest` is the result of [`measure`].
+pub(crate) fn consumers(
+    reader: &dyn Reader,
+    (tenant, row): (&str, &FilterRow),
+    (oldest, time): (Option<u64>, u64),
+    limit: usize,
+) -> Result<Vec<Consumer>, ReadError> {
+    let sessions = match row.only {
+        _ if row.subscribers == 0 => Vec::new(),
+        Some(only) => vec![only],
+        None => {
+            let (from, to) = prefix(keys::subscribers(tenant, row.number));
+            let rows = reader.scan(&from, &to, limit)?;
+            rows.iter().map(|(key, _)| keys::last_number(key)).collect::<Result<_, _>>()?
+        }
+    };
+    let is_recent = |then: u64| time.saturating_sub(then) < STALLED_AFTER_MS;
+    let state = |session: Position| -> Result<Consumer, ReadError> {
+        let key = keys::progress(tenant, session);
+        let Some(progress) = reader.get(&key)? else { return Ok(Consumer::Offline) };
+        Ok(match decode_row::<ProgressRow>(&key, &progress)?.activity {
+            Some(Activity::Offline) => Consumer::Offline,
+            Some(Activity::At(then)) if is_recent(then) => Consumer::Consuming,
+            _ if oldest.is_none_or(is_recent) => Consumer::Consuming,
+            _ => Consumer::Stalled,
+        })
+    };
+    sessions.into_iter().map(state).collect()
+}

@@ -1,0 +1,277 @@
+//! Queries on quotas: the limits in force, the largest queues, and the selection of queues to evict from.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use revoq_credentials::settings::quota::{Overflow, QuotaSettings};
+use revoq_rows::{ReadError, Reader, decode_row};
+
+use super::{each_below, row, sums};
+use crate::backlog::{self, Consumer};
+use crate::command::{EVICTED_QUEUES_MAX, Evict, QueueId};
+use crate::quota::level;
+use crate::records::{FilterRow, GroupRow, SessionRow, SubscriptionRow};
+use crate::{Position, Quota, Quotas, keys};
+
+/// The approximate maximum size of an [`Evict`] command.
+const EVICT_BYTES_MAX: usize = 64 * 1024;
+
+/// The messages that a queue has lost to a quota.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Drops {
+    /// Queued messages that were removed before delivery.
+    pub evicted: u64,
+    /// Messages that were not queued.
+    pub rejected: u64,
+}
+
+/// A queue, as shown to administrators.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Queue {
+    /// The topic filter.
+    pub filter: String,
+    /// Whether the queue holds the retained messages that were read for a new subscription.
+    pub is_retained: bool,
+    /// The number of sessions that read the queue.
+    pub subscribers: u64,
+    /// The device and client ID, if exactly one session reads the queue.
+    pub client: Option<(String, String)>,
+    /// The state of the subscriber that keeps up worst.
+    pub consumer: Consumer,
+    /// The number of messages from the oldest queued one on.
+    pub messages: u64,
+    /// The bytes charged for those messages.
+    pub bytes: u64,
+    /// The messages lost since the queue was created.
+    pub drops: Drops,
+}
+
+/// A queue with its current size.
+struct Measured {
+    key: Vec<u8>,
+    row: FilterRow,
+    oldest: Option<u64>,
+}
+
+impl Measured {
+    fn consumer(&self, reader: &dyn Reader, tenant: &str, time: u64) -> Result<Consumer, ReadError> {
+        let all = backlog::consumers(reader, (tenant, &self.row), (self.oldest, time), usize::MAX)?;
+        Ok(all.into_iter().max().unwrap_or(Consumer::Offline))
+    }
+}
+
+impl FilterRow {
+    pub(crate) fn drops(&self) -> Drops {
+        self.tally
+            .map_or(Drops::default(), |tally| Drops { evicted: tally.evicted, rejected: tally.rejected })
+    }
+}
+
+/// Returns the committed limits, or `None` before the first [`crate::Command::SetQuotas`].
+///
+/// # Errors
+/// Fails if a row cannot be read, as do the functions below.
+pub fn quotas(reader: &dyn Reader) -> Result<Option<Quotas>, ReadError> {
+    row(reader, &keys::quotas())
+}
+
+/// Returns the limits of a tenant.
+pub fn quota(reader: &dyn Reader, tenant: &str) -> Result<Option<Quota>, ReadError> {
+    let Some(quotas) = quotas(reader)? else { return Ok(None) };
+    let own = row(reader, &keys::quota_settings(tenant))?.unwrap_or_default();
+    Ok(Some(quotas.of(&own, &sums(reader, tenant)?)))
+}
+
+/// Returns the committed settings of each tenant that has its own.
+pub fn quota_settings(reader: &dyn Reader) -> Result<BTreeMap<String, QuotaSettings>, ReadError> {
+    let below = keys::quota_settings("");
+    let (skip, mut all) = (below.len(), BTreeMap::new());
+    each_below(reader, below, |key, bytes| {
+        all.insert(String::from_utf8_lossy(&key[skip..]).into_owned(), decode_row(key, bytes)?);
+        Ok(true)
+    })?;
+    Ok(all)
+}
+
+/// Whether a tenant exceeds its quota and allows eviction.
+pub fn needs_eviction(reader: &dyn Reader, tenant: &str) -> Result<bool, ReadError> {
+    let usage = sums(reader, tenant)?.queue_usage();
+    let quota = quota(reader, tenant)?;
+    Ok(quota.is_some_and(|quota| quota.overflow == Overflow::DropOldest && usage > quota.queue_bytes))
+}
+
+/// Calls `each` with the commands that bring a tenant back within its quota at log time `time`.
+///
+/// Offline and stalled queues are cut to a common size, so the largest lose most and small ones nothing. Queues that
+/// are being consumed are cut in the same way, but only once they leave the others less than an eighth of the quota.
+pub fn evictions(
+    reader: &dyn Reader,
+    tenant: &str,
+    time: u64,
+    mut each: impl FnMut(Evict),
+) -> Result<(), ReadError> {
+    let Some(levels) = levels(reader, tenant, time)? else { return Ok(()) };
+    let mut batches = levels.map(|level| {
+        (Evict { tenant: tenant.to_owned(), keep_bytes: level.unwrap_or(u64::MAX), queues: Vec::new() }, 0)
+    });
+    let lowest = levels.into_iter().flatten().min().unwrap_or(u64::MAX);
+    each_queue(reader, tenant, |queue| {
+        if queue.row.bytes() <= lowest {
+            return Ok(());
+        }
+        let is_consumed = queue.consumer(reader, tenant, time)? == Consumer::Consuming;
+        let (batch, bytes) = &mut batches[usize::from(is_consumed)];
+        if queue.row.bytes() > batch.keep_bytes {
+            *bytes += queue.key.len();
+            batch.queues.push(QueueId(queue.key[tenant.len() + 1..].to_vec()));
+        }
+        if batch.queues.len() == EVICTED_QUEUES_MAX || *bytes > EVICT_BYTES_MAX {
+            let queues = std::mem::take(&mut batch.queues);
+            each(Evict { queues, ..batch.clone() });
+            *bytes = 0;
+        }
+        Ok(())
+    })?;
+    batches.into_iter().map(|(batch, _)| batch).filter(|batch| !batch.queues.is_empty()).for_each(each);
+    Ok(())
+}
+
+/// Returns the sizes to which to cut the queues that are not being consumed, and those that are.
+fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option<u64>; 2]>, ReadError> {
+    let (Some(quota), true) = (quota(reader, tenant)?, needs_eviction(reader, tenant)?) else {
+        return Ok(None);
+    };
+    let (mut idle, mut consumed) = (Vec::new(), Vec::new());
+    each_queue(reader, tenant, |queue| {
+        if queue.oldest.is_some() {
+            match queue.consumer(reader, tenant, time)? {
+                Consumer::Consuming => consumed.push(queue.row.bytes()),
+                Consumer::Stalled | Consumer::Offline => idle.push(queue.row.bytes()),
+            }
+        }
+        Ok(())
+    })?;
+    let (idle_bytes, consumed_bytes): (u64, u64) = (idle.iter().sum(), consumed.iter().sum());
+    // A message in several queues counts toward each of them, but only once toward the usage.
+    let usage = sums(reader, tenant)?.queue_usage();
+    let budget =
+        u128::from(quota.target()) * u128::from(usage.max(idle_bytes + consumed_bytes)) / u128::from(usage);
+    let budget = u64::try_from(budget).unwrap_or(u64::MAX);
+    let idle_budget = budget.saturating_sub(consumed_bytes).max(budget / 8);
+    Ok(Some([level(&mut idle, idle_budget), level(&mut consumed, budget - idle_bytes.min(idle_budget))]))
+}
+
+fn each_queue(
+    reader: &dyn Reader,
+    tenant: &str,
+    mut each: impl FnMut(Measured) -> Result<(), ReadError>,
+) -> Result<(), ReadError> {
+    for table in keys::queue_tables(tenant) {
+        each_below(reader, table, |key, bytes| {
+            let mut row = decode_row(key, bytes)?;
+            let oldest = backlog::measure(reader, tenant, &mut row)?;
+            each(Measured { key: key.to_vec(), row, oldest })?;
+            Ok(true)
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns up to `limit` queues of a tenant that hold or have lost messages, largest first.
+pub fn largest_queues(
+    reader: &dyn Reader,
+    tenant: &str,
+    time: u64,
+    limit: usize,
+) -> Result<Vec<Queue>, ReadError> {
+    let mut largest = Vec::new();
+    let cut = |largest: &mut Vec<Measured>| {
+        largest.sort_by_key(|queue| Reverse(queue.row.bytes()));
+        largest.truncate(limit);
+    };
+    each_queue(reader, tenant, |queue| {
+        if queue.oldest.is_some() || queue.row.drops() != Drops::default() {
+            largest.push(queue);
+        }
+        if largest.len() > limit.saturating_mul(2) {
+            cut(&mut largest);
+        }
+        Ok(())
+    })?;
+    cut(&mut largest);
+    let clients = clients(reader, tenant, largest.iter().filter_map(|queue| queue.row.only).collect())?;
+    let describe = |queue: &Measured| -> Result<Queue, ReadError> {
+        let client = queue.row.only.and_then(|only| clients.get(&only));
+        // A session that has been offline since before `Rule::Quotas` has no recorded activity.
+        let is_offline = client.is_some_and(|(_, is_connected)| !is_connected);
+        let (filter, is_retained) = filter_of(reader, tenant, &queue.key)?;
+        Ok(Queue {
+            filter,
+            is_retained,
+            subscribers: queue.row.subscribers,
+            client: client.map(|(name, _)| name.clone()),
+            consumer: if is_offline { Consumer::Offline } else { queue.consumer(reader, tenant, time)? },
+            messages: queue.row.messages(),
+            bytes: queue.row.bytes(),
+            drops: queue.row.drops(),
+        })
+    };
+    largest.iter().map(describe).collect()
+}
+
+/// The device and client ID of each session, and whether it is connected.
+type Clients = BTreeMap<Position, ((String, String), bool)>;
+
+fn clients(reader: &dyn Reader, tenant: &str, mut wanted: BTreeSet<Position>) -> Result<Clients, ReadError> {
+    let mut found = Clients::new();
+    each_below(reader, keys::sessions(tenant), |key, bytes| {
+        let session: SessionRow = decode_row(key, bytes)?;
+        if wanted.remove(&session.number) {
+            let client = keys::client(key)?;
+            let name = (client.device.to_owned(), client.id.to_owned());
+            found.insert(session.number, (name, session.holder.is_some()));
+        }
+        Ok(!wanted.is_empty())
+    })?;
+    Ok(found)
+}
+
+/// Returns the topic filter of the queue row with this key, and whether the queue holds retained messages.
+fn filter_of(reader: &dyn Reader, tenant: &str, key: &[u8]) -> Result<(String, bool), ReadError> {
+    let rest = &key[tenant.len() + 2..];
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    Ok(match (keys::table(key), rest.split_first_chunk::<8>()) {
+        (Some(b'T'), Some((_, filter))) => (text(filter), true),
+        (Some(b'B'), Some((group, _))) => {
+            let group = row::<GroupRow>(reader, &keys::group(tenant, u64::from_be_bytes(*group)))?;
+            (group.unwrap_or_default().filter, false)
+        }
+        _ => (text(rest), false),
+    })
+}
+
+/// Returns the messages that the queues of a session's subscriptions have lost since it subscribed. If several
+/// sessions share a queue, this includes messages that the session had received before they were evicted.
+pub fn drops(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Drops, ReadError> {
+    let below = keys::subscriptions(tenant, session);
+    let (skip, mut sum) = (below.len(), Drops::default());
+    each_below(reader, below, |key, bytes| {
+        let subscription: SubscriptionRow = decode_row(key, bytes)?;
+        let Some(number) = subscription.filter else { return Ok(true) };
+        let filter = String::from_utf8_lossy(&key[skip..]);
+        let queue = match subscription.group {
+            Some(group) => keys::member(tenant, group, number),
+            None => keys::filter(tenant, &filter),
+        };
+        let fetched = keys::fetched(tenant, session, &filter);
+        for (key, (evicted, rejected)) in
+            [(queue, subscription.drops_before.unwrap_or_default()), (fetched, (0, 0))]
+        {
+            let drops = row::<FilterRow>(reader, &key)?.map(|row| row.drops()).unwrap_or_default();
+            sum.evicted += drops.evicted.saturating_sub(evicted);
+            sum.rejected += drops.rejected.saturating_sub(rejected);
+        }
+        Ok(true)
+    })?;
+    Ok(sum)
+}

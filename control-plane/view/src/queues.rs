@@ -1,0 +1,129 @@
+//! The largest queues, and the tenants' use of their quotas.
+use revoq_proto::v1;
+use serde::Serialize;
+
+use super::View;
+
+/// The queues and tenants that hold the most bytes, largest first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct QueueList {
+    /// The queues.
+    pub items: Vec<Queue>,
+    /// The tenants.
+    pub tenants: Vec<TenantUsage>,
+}
+
+/// The queue of a topic filter, of a member of a shared subscription, or of a subscription's retained messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Queue {
+    /// The name of the tenant.
+    pub tenant: String,
+    /// The topic filter.
+    pub filter: String,
+    /// Whether the queue holds the retained messages for a new subscription.
+    pub retained: bool,
+    /// The number of sessions that read the queue.
+    pub subscribers: u64,
+    /// The client identifier of the only subscriber, or null.
+    pub client_id: Option<String>,
+    /// The device of the only subscriber, or null.
+    pub device: Option<String>,
+    /// `consuming`, `stalled` or `offline`: the state of the subscriber that keeps up worst.
+    pub state: String,
+    /// The number of queued messages.
+    pub messages: u64,
+    /// The bytes charged for them.
+    pub bytes: u64,
+    /// Messages that were removed before delivery.
+    pub evicted: u64,
+    /// Messages that were not queued.
+    pub rejected: u64,
+}
+
+/// A tenant's usage and the quotas in force, in bytes. The quotas are null until every node supports them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[expect(missing_docs, reason = "the names say it")]
+pub struct TenantUsage {
+    pub tenant: String,
+    pub queued_bytes: u64,
+    pub quota_queue_bytes: Option<u64>,
+    pub retained_bytes: u64,
+    pub quota_retained_bytes: Option<u64>,
+}
+
+impl From<v1::ListQueuesResponse> for QueueList {
+    fn from(wire: v1::ListQueuesResponse) -> QueueList {
+        let queue = |wire: v1::Queue| Queue {
+            tenant: wire.tenant,
+            filter: wire.filter,
+            retained: wire.retained,
+            subscribers: wire.subscribers,
+            client_id: wire.client_id,
+            device: Some(wire.device).filter(|device| !device.is_empty()),
+            state: wire.state,
+            messages: wire.messages,
+            bytes: wire.bytes,
+            evicted: wire.evicted,
+            rejected: wire.rejected,
+        };
+        let tenant = |wire: v1::TenantUsage| TenantUsage {
+            tenant: wire.tenant,
+            queued_bytes: wire.queued_bytes,
+            quota_queue_bytes: wire.quota_queue_bytes,
+            retained_bytes: wire.retained_bytes,
+            quota_retained_bytes: wire.quota_retained_bytes,
+        };
+        QueueList {
+            items: wire.queues.into_iter().map(queue).collect(),
+            tenants: wire.tenants.into_iter().map(tenant).collect(),
+        }
+    }
+}
+
+impl View for Queue {
+    const COLUMNS: &'static [&'static str] =
+        &["tenant", "filter", "subscriber", "state", "messages", "size", "evicted", "rejected"];
+
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        let subscriber = match (&self.client_id, &self.device) {
+            (Some(client_id), Some(device)) => format!("{client_id} of {device}"),
+            (Some(client_id), None) => client_id.clone(),
+            (None, _) => format!("{} sessions", self.subscribers),
+        };
+        let filter = if self.retained { format!("{} (retained)", self.filter) } else { self.filter.clone() };
+        vec![
+            ("tenant", self.tenant.clone()),
+            ("filter", filter),
+            ("subscriber", subscriber),
+            ("state", self.state.clone()),
+            ("messages", self.messages.to_string()),
+            ("size", size(self.bytes)),
+            ("evicted", self.evicted.to_string()),
+            ("rejected", self.rejected.to_string()),
+        ]
+    }
+}
+
+impl View for TenantUsage {
+    const COLUMNS: &'static [&'static str] = &["tenant", "queued", "retained"];
+
+    fn fields(&self) -> Vec<(&'static str, String)> {
+        let of = |used, quota: Option<u64>| match quota {
+            Some(quota) => format!("{} of {}", size(used), size(quota)),
+            None => size(used),
+        };
+        vec![
+            ("tenant", self.tenant.clone()),
+            ("queued", of(self.queued_bytes, self.quota_queue_bytes)),
+            ("retained", of(self.retained_bytes, self.quota_retained_bytes)),
+        ]
+    }
+}
+
+fn size(bytes: u64) -> String {
+    let units = [("TiB", 1_u64 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+    match units.into_iter().find(|(_, factor)| bytes >= *factor) {
+        Some((unit, factor)) => format!("{:.1} {unit}", bytes as f64 / factor as f64),
+        None => format!("{bytes} B"),
+    }
+}

@@ -1,0 +1,237 @@
+//! Quotas: the session that does not consume pays, and messages never fill a replica's disk.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use base64::Engine as _;
+use rand::Rng as _;
+use revoq_mqtt::{Packet, PacketId, ReasonCode};
+use revoq_proto::v1::Transition;
+use revoq_tests::{Access, Client, Device, Fleet, Plan, mqtt, until};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{come, long, next, nothing_more};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const MIB: u64 = 1024 * 1024;
+const PICTURE_BYTES: usize = 64 * 1024;
+
+/// Starts one broker node and a device, and waits until quotas are in force.
+async fn start(replicas: usize, small_disk: Option<usize>) -> Result<(Fleet, Device)> {
+    let settings = vec![("sessions", "replicated")];
+    let fleet = Fleet::start(Plan { replicas, brokers: 1, settings, small_disk, ..Plan::default() }).await?;
+    let device = fleet.issue("device").await?;
+    go_offline(&fleet, &device, "first", "unused").await?;
+    wait_for_quota(&fleet, |_| true).await?;
+    Ok((fleet, device))
+}
+
+async fn json(cluster: &Access, arguments: &[&str]) -> Result<Value> {
+    Ok(serde_json::from_str(&cluster.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?)?)
+}
+
+async fn wait_for_quota(cluster: &Access, is_expected: impl Fn(u64) -> bool) -> Result<()> {
+    until("the quota is in force", WITHIN, || async {
+        let listed = json(cluster, &["session", "queues"]).await?;
+        Ok(listed["tenants"][0]["quota_queue_bytes"].as_u64().filter(|quota| is_expected(*quota)).map(drop))
+    })
+    .await
+}
+
+/// Changes a setting for the tenant `default` only.
+async fn set_for_tenant(cluster: &Access, key: &str, value: &str) -> Result<()> {
+    cluster.revoqctl_ok(&["setting", "set", key, value, "--tenant", "default"]).await.map(drop)
+}
+
+/// Creates a persistent session, and waits until the message log knows that its client is offline.
+async fn go_offline(cluster: &Access, device: &Device, client_id: &str, filter: &str) -> Result<()> {
+    come(cluster, 0, device, client_id).await?.0.subscribe(filter).await?;
+    until("the client is offline", WITHIN, || async {
+        let shown = json(cluster, &["session", "show", client_id]).await?;
+        Ok(shown["kept"][0]["away_since"].is_string().then_some(()))
+    })
+    .await
+}
+
+/// Publishes with QoS 1, and returns whether the message was accepted.
+async fn publish(client: &mut Client, topic: &str, payload: &str) -> Result<bool> {
+    client.publish(topic, payload).await?;
+    match client.receive().await? {
+        Packet::PubAck(ack) if ack.reason == ReasonCode::QuotaExceeded => Ok(false),
+        Packet::PubAck(ack) if !ack.reason.is_error() => Ok(true),
+        other => bail!("expected PUBACK, received {other:?}"),
+    }
+}
+
+/// An incompressible payload that starts with its number.
+fn picture(number: u64) -> String {
+    static NOISE: LazyLock<String> = LazyLock::new(|| {
+        let mut noise = vec![0; PICTURE_BYTES / 4 * 3];
+        rand::rng().fill_bytes(&mut noise);
+        base64::engine::general_purpose::STANDARD.encode(noise)
+    });
+    format!("{number} {}", *NOISE)
+}
+
+async fn next_picture(client: &mut Client) -> Result<u64> {
+    Ok(next(client).await?.split_once(' ').context("a picture has a number")?.0.parse()?)
+}
+
+/// Checks that a connected subscriber of `meter/#` is served.
+async fn expect_reading(publisher: &mut Client, meter: &mut Client, number: u64) -> Result<()> {
+    ensure!(publish(publisher, "meter/1", &number.to_string()).await?, "reading {number} was rejected");
+    ensure!(next(meter).await? == number.to_string(), "reading {number} was lost");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_offline_session_pays_for_a_full_quota() -> Result<()> {
+    let (fleet, device) = start(1, None).await?;
+    let quota = if long() { 4096 * MIB } else { 4 * MIB };
+    fleet.set("quota_queue_bytes", &quota.to_string()).await?;
+    wait_for_quota(&fleet, |bytes| bytes == quota).await?;
+    go_offline(&fleet, &device, "archive", "camera/#").await?;
+    go_offline(&fleet, &device, "valve", "valve/#").await?;
+    let (mut meter, _) = come(&fleet, 0, &device, "meter").await?;
+    meter.subscribe("meter/#").await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    ensure!(publish(&mut publisher, "valve/1", "close").await?);
+    let pictures = quota * 3 / 2 / PICTURE_BYTES as u64;
+    for number in 0..pictures {
+        ensure!(
+            publish(&mut publisher, "camera/1", &picture(number)).await?,
+            "picture {number} was rejected"
+        );
+        expect_reading(&mut publisher, &mut meter, number).await?;
+    }
+    let queue = until("the leader has evicted", WITHIN, || async {
+        let listed = json(&fleet, &["session", "queues"]).await?;
+        let is_within = listed["tenants"][0]["queued_bytes"].as_u64().is_some_and(|bytes| bytes <= quota);
+        Ok(is_within.then(|| listed["items"][0].clone()))
+    })
+    .await?;
+    ensure!(queue["client_id"] == "archive" && queue["state"] == "offline", "{queue}");
+    let evicted = queue["evicted"].as_u64().context("drops are listed")?;
+    ensure!(json(&fleet, &["session", "show", "archive"]).await?["kept"][0]["messages_evicted"] == evicted);
+    ensure!(fleet.replica_metric(0, "revoq_control_messages_evicted_total").await? == evicted as f64);
+    until("the drops are logged", WITHIN, || async {
+        Ok(fleet.replica_process(0).log().contains("messages were dropped").then_some(()))
+    })
+    .await?;
+
+    let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
+    for number in evicted..pictures {
+        ensure!(next_picture(&mut archive).await? == number, "picture {number} is missing");
+    }
+    ensure!(next(&mut come(&fleet, 0, &device, "valve").await?.0).await? == "close");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_can_reject_instead_of_evicting() -> Result<()> {
+    let (fleet, device) = start(1, None).await?;
+    set_for_tenant(&fleet, "quota_overflow", "reject").await?;
+    set_for_tenant(&fleet, "quota_queue_bytes", "1MiB").await?;
+    wait_for_quota(&fleet, |bytes| bytes == MIB).await?;
+    ensure!(json(&fleet, &["setting", "get", "quota_overflow"]).await?["value"] == "drop-oldest");
+    ensure!(
+        json(&fleet, &["setting", "get", "quota_overflow", "--tenant", "default"]).await?["value"]
+            == "reject"
+    );
+    go_offline(&fleet, &device, "archive", "camera/#").await?;
+    let (mut meter, _) = come(&fleet, 0, &device, "meter").await?;
+    meter.subscribe("meter/#").await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    for number in 0..20 {
+        let is_accepted = publish(&mut publisher, "camera/1", &picture(number)).await?;
+        ensure!(is_accepted == (number < 15), "picture {number} accepted: {is_accepted}");
+        expect_reading(&mut publisher, &mut meter, number).await?;
+    }
+    ensure!(fleet.replica_metric(0, "revoq_control_messages_rejected_total").await? == 5.0);
+    until("the usage is exported", WITHIN, || async {
+        Ok((fleet.replica_metric(0, "revoq_control_messages_quota_used_ratio").await? > 0.9).then_some(()))
+    })
+    .await?;
+    let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
+    for number in 0..15 {
+        ensure!(next_picture(&mut archive).await? == number, "picture {number} is missing");
+    }
+    nothing_more(&mut archive).await
+}
+
+/// Even the short form exceeds the 100,000 messages per queue that earlier releases allowed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_backlog_is_delivered_in_full_by_default() -> Result<()> {
+    const BATCH: u16 = 100;
+    let messages: usize = if long() { 300_000 } else { 101_000 };
+    let (fleet, device) = start(1, None).await?;
+    go_offline(&fleet, &device, "backend", "readings").await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    for first in (0..messages).step_by(BATCH.into()) {
+        let packet = |(id, number): (u16, usize)| {
+            mqtt::message("readings", &format!("{number:0100}"), PacketId::new(id))
+        };
+        publisher.send_all(&(1..=BATCH).zip(first..).map(packet).collect::<Result<Vec<_>>>()?).await?;
+        for _ in 0..BATCH {
+            let answer = publisher.receive().await?;
+            ensure!(matches!(&answer, Packet::PubAck(ack) if !ack.reason.is_error()), "{answer:?}");
+        }
+    }
+    let (mut backend, _) = come(&fleet, 0, &device, "backend").await?;
+    for number in 0..messages {
+        ensure!(next(&mut backend).await?.parse::<usize>()? == number, "message {number} is missing");
+    }
+    Ok(())
+}
+
+/// The small disk is a follower's, and the quotas are larger than it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
+    const SMALL: usize = 1;
+    let (fleet, device) = start(2, Some(SMALL)).await?;
+    if fleet.small_disk().is_none() {
+        return Ok(());
+    }
+    let metric = async |name: &str| fleet.replica_metric(SMALL, &format!("revoq_control_{name}")).await;
+    let size = metric("disk_size_bytes").await?;
+    wait_for_quota(&fleet, |bytes| (bytes as f64) < size / 2.0).await?;
+    // Other data leaves about 50 MiB for messages, so that the test is short.
+    if !long() {
+        std::fs::write(fleet.data(SMALL).join("ballast"), vec![0_u8; 240 << 20])?;
+    }
+    fleet.set("quota_total_bytes", "100GiB").await?;
+    wait_for_quota(&fleet, |bytes| bytes as f64 > size).await?;
+    go_offline(&fleet, &device, "archive", "camera/#").await?;
+    let (mut meter, _) = come(&fleet, 0, &device, "meter").await?;
+    meter.subscribe("meter/#").await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    let (mut accepted, reserve) = (0, metric("disk_reserve_bytes").await?);
+    // A rejection may be transient, until the leader's next measurement.
+    let mut last_accepted = Instant::now();
+    while last_accepted.elapsed() < Duration::from_secs(3) {
+        if publish(&mut publisher, "camera/1", &picture(accepted)).await? {
+            (accepted, last_accepted) = (accepted + 1, Instant::now());
+        } else {
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+    let (stored, free) = (accepted * PICTURE_BYTES as u64, metric("disk_free_bytes").await?);
+    eprintln!("{stored} bytes were accepted; {free} of {size} are free, and {reserve} reserved");
+    ensure!(stored > 8 * MIB, "only {accepted} pictures were accepted");
+    ensure!(free > reserve, "the reserve was touched");
+    expect_reading(&mut publisher, &mut meter, 1).await?;
+
+    let stolen = fleet.issue("stolen").await?;
+    let session = fleet.connect(0, &stolen, "stolen").await?;
+    let revision = fleet.transition(SMALL, Transition::Revoke, stolen.selector(), false).await?.revision;
+    ensure!(fleet.fence(SMALL, revision).await?.complete);
+    session.ended().await?;
+
+    let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
+    for number in 0..accepted {
+        ensure!(next_picture(&mut archive).await? == number, "picture {number} is missing");
+    }
+    Ok(())
+}
