@@ -8,6 +8,7 @@ import argparse
 import queue
 import random
 import sys
+import time
 
 import paho.mqtt.client as mqtt
 
@@ -36,14 +37,24 @@ client.on_connect = lambda c, *more: c.subscribe("payloads", qos=2)
 client.on_subscribe = lambda *more: subscribed.put(True)
 client.on_message = lambda c, data, message: came.put((message.qos, message.payload))
 client.connect(options.address, options.port)
-client.loop_start()
-subscribed.get(timeout=PATIENCE)
+
+
+def wait(events: queue.Queue) -> object:
+    """Runs the network loop until there is an event, and returns it."""
+    deadline = time.monotonic() + PATIENCE
+    while events.empty() and time.monotonic() < deadline:
+        client.loop(timeout=0.1)
+        # paho pauses after 100 reads of one packet. If the last of them completes it, paho's own loop waits for more input.
+        client.loop_read()
+    return events.get_nowait()
+
+
+wait(subscribed)
 for size in options.sizes:
     for qos in range(3):
         payload = random.randbytes(size)
         client.publish("payloads", payload, qos=qos)
-        if came.get(timeout=PATIENCE) != (qos, payload):
+        if wait(came) != (qos, payload):
             sys.exit(f"{size} bytes with QoS {qos} came as others")
         print("same", flush=True)
 client.disconnect()
-client.loop_stop()
