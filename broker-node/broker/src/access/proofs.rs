@@ -32,6 +32,8 @@ const PENALTY: u64 = 1_000;
 const PENALTY_MAX: u64 = 60_000;
 /// After so many milliseconds without a wrong password all are forgotten.
 const FORGOTTEN: u64 = 600_000;
+/// The number of distinct wrong passwords that are recognized when they are repeated.
+const WRONG_KEPT: usize = 4;
 /// Pairs of address and username whose wrong passwords are counted.
 const GUESSERS_MAX: usize = 65_536;
 /// Of the threads: they get what the threads that serve connections leave, and a tenth where those leave nothing.
@@ -83,6 +85,9 @@ struct Guesses {
     /// Boot clock, milliseconds.
     last: u64,
     blocked_until: u64,
+    /// Keyed hashes of the latest wrong passwords, newest first. Repeating one is not another guess, so
+    /// devices that retry an old password do not lock out those that share their address and login.
+    wrong: [u64; WRONG_KEPT],
 }
 
 impl Proofs {
@@ -139,7 +144,7 @@ impl Proofs {
         if is_proved && proven.find(&fingerprint).is_some() {
             return Proof::Right;
         }
-        let proof = self.shared.guess((network, fingerprint), now, || is_proved);
+        let proof = self.shared.guess((network, fingerprint), now, None, || is_proved);
         if proof == Proof::Right {
             proven.keep(fingerprint, None);
         }
@@ -187,15 +192,27 @@ impl Shared {
         if self.is_proven(fingerprint, password) {
             return Proof::Right;
         }
-        let proof = self.guess((*network, *fingerprint), now, || is_right(verifier, password));
+        let (pair, tag) = ((*network, *fingerprint), self.tag(password));
+        let short = u64::from_be_bytes(std::array::from_fn(|index| tag[index]));
+        if self.guesses.find(&pair).is_some_and(|guesses| guesses.wrong.contains(&short)) {
+            return Proof::Wrong;
+        }
+        let proof = self.guess(pair, now, Some(short), || is_right(verifier, password));
         if proof == Proof::Right {
-            self.proven.keep(*fingerprint, Some(self.tag(password)));
+            self.proven.keep(*fingerprint, Some(tag));
         }
         proof
     }
 
-    /// Counts what is wrong, and looks at nothing while too much was.
-    fn guess(&self, pair: (IpAddr, Fingerprint), now: u64, is_right: impl FnOnce() -> bool) -> Proof {
+    /// Checks a password unless the address is blocked, and counts it if it is wrong. `tag` identifies the
+    /// password, if the client sent it.
+    fn guess(
+        &self,
+        pair: (IpAddr, Fingerprint),
+        now: u64,
+        tag: Option<u64>,
+        is_right: impl FnOnce() -> bool,
+    ) -> Proof {
         let guesses = self.guesses.find(&pair).unwrap_or_default();
         if now < guesses.blocked_until {
             return Proof::TooMany(Duration::from_millis(guesses.blocked_until - now));
@@ -203,7 +220,7 @@ impl Shared {
         if is_right() {
             return Proof::Right;
         }
-        self.guesses.update(pair, |guesses| guesses.add(now));
+        self.guesses.update(pair, |guesses| guesses.add(now, tag));
         Proof::Wrong
     }
 
@@ -220,9 +237,17 @@ impl Shared {
 }
 
 impl Guesses {
-    fn add(&mut self, now: u64) {
+    fn add(&mut self, now: u64, tag: Option<u64>) {
         if now.saturating_sub(self.last) > FORGOTTEN {
             *self = Guesses::default();
+        }
+        if let Some(tag) = tag {
+            // Another thread may have checked the same password at the same time.
+            if self.wrong.contains(&tag) {
+                return;
+            }
+            self.wrong.rotate_right(1);
+            self.wrong[0] = tag;
         }
         self.count = self.count.saturating_add(1);
         self.last = now;
@@ -311,13 +336,22 @@ mod tests {
     async fn who_guesses_waits_and_nobody_else_does() {
         let proofs = Proofs::new(10, 1);
         let elsewhere = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
-        for _ in 0..=FREE {
-            assert_eq!(check(&proofs, "wrong", HERE).await, Proof::Wrong);
+        for guess in ["a", "b", "c", "d", "e", "f"] {
+            assert_eq!(check(&proofs, guess, HERE).await, Proof::Wrong);
         }
         let blocked = check(&proofs, "pencil", HERE).await;
         assert!(matches!(blocked, Proof::TooMany(wait) if wait.as_millis() <= 1_000), "{blocked:?}");
         assert_eq!(check(&proofs, "pencil", elsewhere).await, Proof::Right, "another address");
         assert_eq!(check(&proofs, "pencil", HERE).await, Proof::Right, "the node knows it by now");
+    }
+
+    #[tokio::test]
+    async fn devices_that_retry_old_passwords_do_not_lock_out_the_new_one() {
+        let proofs = Proofs::new(10, 2);
+        for old in ["old", "older"].into_iter().cycle().take(100) {
+            assert_eq!(check(&proofs, old, HERE).await, Proof::Wrong);
+        }
+        assert_eq!(check(&proofs, "pencil", HERE).await, Proof::Right);
     }
 
     #[tokio::test]
@@ -341,7 +375,7 @@ mod tests {
     fn each_wrong_password_costs_more_until_they_are_forgotten() {
         let mut guesses = Guesses::default();
         let costs = |guesses: &mut Guesses, now| {
-            guesses.add(now);
+            guesses.add(now, None);
             guesses.blocked_until.saturating_sub(now)
         };
         let first: Vec<_> = (0..8).map(|_| costs(&mut guesses, 1)).collect();
