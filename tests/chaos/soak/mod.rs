@@ -1,0 +1,135 @@
+//! Routine operations under mixed load, with default limits.
+//!
+//! Three feeds publish payloads from 100 B to 2 MB to a prompt, a slow and an offline consumer, while replicas are
+//! replaced and all processes are restarted in turn. With `REVOQ_LONG`, this lasts 30 minutes and the offline
+//! consumer's backlog grows to 10 GB, which needs about 45 GB of disk for the three replicas.
+
+mod feed;
+mod footprint;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
+use revoq_proto::v1::{FenceState, Transition};
+use revoq_tests::{Device, Fleet, Plan, until};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::support::{fence, long};
+use feed::Feed;
+
+const REPLICAS: usize = 3;
+const BROKERS: usize = 2;
+/// The time allowed for any one step, such as a replica's catching up with the whole backlog.
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The size of a run.
+struct Scale {
+    /// How long messages are published, at least. The backlog is drained afterwards.
+    duration: Duration,
+    backlog_bytes: u64,
+    /// The pause between two operations.
+    pause: Duration,
+}
+
+impl Scale {
+    fn of_this_run() -> Scale {
+        let (seconds, backlog_bytes, pause) =
+            if long() { (1_800, 10_000_000_000, 20) } else { (5, 30_000_000, 0) };
+        Scale { duration: Duration::from_secs(seconds), backlog_bytes, pause: Duration::from_secs(pause) }
+    }
+
+    fn feeds(&self) -> [Feed; 3] {
+        // The backlog is complete halfway, so that the remaining operations see all of it.
+        let rate = 2 * self.backlog_bytes / self.duration.as_secs();
+        [
+            Feed::new("meter", &[100], 5_000, u64::MAX).consumed_every(Duration::ZERO),
+            Feed::new("log", &[100, 4_000, 64_000], 500_000, u64::MAX)
+                .consumed_every(Duration::from_millis(60)),
+            Feed::new("camera", &[100, 10_000, 500_000, 2_000_000], rate, self.backlog_bytes),
+        ]
+    }
+}
+
+/// Restarts a replica, with an empty disk if `is_replaced`, and waits for `/readyz` as the manual says.
+async fn restart_replica(fleet: &Fleet, n: usize, is_replaced: bool) -> Result<()> {
+    fleet.replica_process(n).terminate(STEP_TIMEOUT).await?;
+    if is_replaced {
+        std::fs::remove_dir_all(fleet.data(n))?;
+    }
+    let begun = Instant::now();
+    fleet.start_replica(n).await?;
+    let is_ready = || async { Ok(fleet.replica_ready(n).await.then_some(())) };
+    until(&format!("replica {n} is ready"), STEP_TIMEOUT, is_ready).await?;
+    eprintln!(
+        "replica {n} ({}) was ready after {:.1?}",
+        if is_replaced { "empty" } else { "intact" },
+        begun.elapsed()
+    );
+    Ok(())
+}
+
+/// Suspends a connected device. Every broker node must confirm, and the session must end.
+async fn revoke(fleet: &Fleet, device: &Device) -> Result<Duration> {
+    fleet.wait_ready().await?;
+    let connect = || async { Ok(fleet.connect(0, device, "revoked").await.ok()) };
+    let client = until("the device connects", STEP_TIMEOUT, connect).await?;
+    let fenced = fence(fleet, fleet.leader().await?, Transition::Suspend, device).await?;
+    (0..BROKERS).try_for_each(|n| fenced.expect(n, FenceState::Confirmed))?;
+    client.ended().await.context("the suspended device is still connected")?;
+    fence(fleet, fleet.leader().await?, Transition::Reactivate, device).await?;
+    Ok(fenced.took)
+}
+
+/// Replaces and restarts processes in turn, with a revocation after each step. Every kind of step is taken at
+/// least once, and steps continue until the time is over and the backlog is complete.
+async fn operate(fleet: &Fleet, scale: &Scale, camera: &Feed) -> Result<()> {
+    let (device, begun) = (fleet.issue("revoked").await?, Instant::now());
+    let (steps, mut fences) = (2 * REPLICAS + BROKERS, Vec::new());
+    while fences.len() < steps || begun.elapsed() < scale.duration || !camera.is_complete() {
+        sleep(scale.pause).await;
+        match fences.len() % steps {
+            step if step < 2 * REPLICAS => restart_replica(fleet, step % REPLICAS, step < REPLICAS).await?,
+            step => {
+                fleet.broker_process(step % BROKERS).terminate(STEP_TIMEOUT).await?;
+                fleet.start_broker(step % BROKERS).await?;
+            }
+        }
+        fences.push(revoke(fleet, &device).await.with_context(|| format!("after step {}", fences.len()))?);
+    }
+    eprintln!("fences: {}", crate::support::spread(&fences));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_lost_and_replicas_stay_small_while_they_are_replaced_under_load() -> Result<()> {
+    let plan = Plan {
+        replicas: REPLICAS,
+        brokers: BROKERS,
+        is_told: true,
+        settings: Vec::new(),
+        broker_environment: vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "4194304")],
+        ..Plan::default()
+    };
+    let (fleet, scale) = (Fleet::start(plan).await?, Scale::of_this_run());
+    let (device, feeds) = (fleet.issue("device").await?, scale.feeds());
+    try_join_all(feeds.iter().map(|feed| feed.subscribe(&fleet, &device))).await?;
+    let (operated, drained) = (CancellationToken::new(), CancellationToken::new());
+    let operations = async {
+        operate(&fleet, &scale, &feeds[2]).await?;
+        operated.cancel();
+        Ok(())
+    };
+    let traffic = async {
+        try_join_all(feeds.iter().map(|feed| feed.run(&fleet, &device, &operated))).await?;
+        drained.cancel();
+        Ok(())
+    };
+    tokio::try_join!(operations, traffic, footprint::watch(&fleet, &feeds, &drained))?;
+    for feed in &feeds {
+        ensure!(feed.delivered() > 0, "{} delivered nothing", feed.topic);
+        eprintln!("{}: all {} acknowledged messages were delivered", feed.topic, feed.delivered());
+    }
+    Ok(())
+}
