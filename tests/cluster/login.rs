@@ -297,3 +297,42 @@ async fn the_first_topic_tells_who_a_client_is() -> Result<()> {
     lab.cluster.shutdown().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listener_can_require_the_token_in_addition_to_the_certificate() -> Result<()> {
+    let lab = Lab::start(1, 1).await?;
+    let (pump, backend) = (lab.issue("pump").await?, lab.issue("backend").await?);
+    lab.create_token("pump", PUMPS_TOKEN).await?;
+    lab.create_token("valve", VALVES_TOKEN).await?;
+    let mut backend = lab.connect(0, &backend, "backend").await?;
+    backend.subscribe("kp1/#").await?;
+    let publishes_under = async |token: &str| {
+        let address = lab.required_topic_token_address(0)?;
+        let stream = open(ListenerKind::Tls, address, lab.tls(Some(&pump.leaf))?).await?;
+        let mut raw = Raw::new(stream, Version::V5);
+        raw.send_packet(&Packet::Connect(Box::new(Connect::new(Version::V5, "pump".parse()?)))).await?;
+        let Packet::ConnAck(_) = raw.packet().await? else { return Err(raw.failed("no CONNACK")) };
+        raw.send_packet(&message(&format!("kp1/v1/dcx/{token}/json"), token, None)?).await?;
+        anyhow::Ok(raw)
+    };
+    for token in ["unknown-token", VALVES_TOKEN] {
+        publishes_under(token).await?.disconnected(ReasonCode::NotAuthorized).await?;
+    }
+    let mut raw = publishes_under(PUMPS_TOKEN).await?;
+    for token in ["unknown-token", VALVES_TOKEN] {
+        let packet_id = Some(raw.next_id());
+        raw.send_packet(&message(&format!("kp1/v1/dcx/{token}/json"), token, packet_id)?).await?;
+        let packet = raw.packet().await?;
+        ensure!(
+            matches!(&packet, Packet::PubAck(ack) if ack.reason == ReasonCode::NotAuthorized),
+            "{packet:?}"
+        );
+    }
+    raw.send_packet(&message("kp1/elsewhere", "no token", None)?).await?;
+    for expected in [PUMPS_TOKEN, "no token"] {
+        let received = backend.next_message().await?;
+        ensure!(received.payload == expected, "{received:?}");
+    }
+    lab.cluster.shutdown().await;
+    Ok(())
+}

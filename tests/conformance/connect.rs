@@ -77,7 +77,7 @@ async fn protocol_names(site: Site) -> Result<()> {
 }
 
 async fn protocol_levels(site: Site) -> Result<()> {
-    for level in [0, 2, 6, 0x84, 0xFF] {
+    for level in [0, 2, 6, 0x83, 0x85, 0xFF] {
         let bytes = connect_as("MQTT", level, 0x02, &[], &[&text("id")]);
         let mut raw = first(&site, Version::V311, &bytes).await?;
         raw.expect([0x20, 2, 0, 1]).await?;

@@ -49,7 +49,8 @@ impl Lab {
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let mut listeners: Vec<_> = LISTENERS.map(|kind| Listener::new(kind, free)).into();
         let topic_token = Some(TOPIC_TOKEN.parse().map_err(anyhow::Error::msg)?);
-        listeners.push(Listener { topic_token, ..Listener::new(ListenerKind::Tls, free) });
+        let optional = Listener { topic_token, ..Listener::new(ListenerKind::Tls, free) };
+        listeners.extend([Listener { topic_token_required: true, ..optional.clone() }, optional]);
         let control = folder.path().join("control.toml");
         std::fs::write(&control, "web_listen = '127.0.0.1:0'")?;
         let config_files = ConfigFiles { control: Some(control), ..ConfigFiles::default() };
@@ -83,6 +84,13 @@ impl Lab {
         let addresses = self.cluster.broker(n)?.addresses();
         let found = addresses.iter().rfind(|(served, _)| *served == ListenerKind::Tls);
         found.map(|(_, address)| *address).context("there is a last one")
+    }
+
+    /// Like [`Lab::topic_token_address`], with `topic_token_required`.
+    pub fn required_topic_token_address(&self, n: usize) -> Result<SocketAddr> {
+        let addresses = self.cluster.broker(n)?.addresses();
+        let found = addresses.iter().rev().filter(|(served, _)| *served == ListenerKind::Tls).nth(1);
+        found.map(|(_, address)| *address).context("a lab has that listener")
     }
 
     /// Stops every process part and starts all of them from their folders.

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::error::{DecodeError, EncodeError, Fault};
 use crate::packet::{
     Ack, Auth, ConnAck, Connect, Disconnect, Packet, PacketType, Publish, SubAck, Subscribe, UnsubAck,
-    Unsubscribe, read_version,
+    Unsubscribe, read_protocol, read_version,
 };
 use crate::version::Version;
 use crate::wire::{Reader, VARINT_MAX, parse_varint, put_prefixed, varint_len};
@@ -77,12 +77,22 @@ impl Version {
     /// This works even if the rest of the frame is malformed, because the rejection must be encoded in the
     /// client's version.
     pub fn of_connect(frame: &Bytes) -> Option<Version> {
-        let header = Header::read(frame).ok()?;
-        if header.kind != PacketType::Connect {
-            return None;
-        }
-        read_version(&mut Reader::new(frame, header.len)).ok()
+        protocol(frame).map(|(version, _)| version)
     }
+}
+
+impl Connect {
+    /// Returns whether a complete CONNECT frame has protocol level 0x83 or 0x84, with which a mosquitto bridge
+    /// requests No Local and Retain As Published for all its subscriptions. Such a frame decodes as MQTT 3.1 or
+    /// 3.1.1.
+    pub fn is_bridge(frame: &Bytes) -> bool {
+        protocol(frame).is_some_and(|(_, is_bridge)| is_bridge)
+    }
+}
+
+fn protocol(frame: &Bytes) -> Option<(Version, bool)> {
+    let header = Header::read(frame).ok().filter(|header| header.kind == PacketType::Connect)?;
+    read_protocol(&mut Reader::new(frame, header.len)).ok()
 }
 
 struct Header {

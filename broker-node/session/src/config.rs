@@ -116,7 +116,7 @@ impl Default for Config {
             topic_alias_max: 16,
             outbound_topic_alias_max: 16,
             topic_levels_max: 128,
-            subscriptions_max: 1_000,
+            subscriptions_max: 10_000,
             requests_max: 16,
             inflight_max: 1024,
             queue_max: 100_000,

@@ -11,7 +11,7 @@ use crate::view::View;
 /// Why a will is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum WillDenial {
-    /// No client may publish to its topic.
+    /// Its topic is reserved for the server.
     ReservedTopic,
     /// The client's credential is denied and `will_on_cut` is off, or its tenant is deleted.
     Credential,
@@ -37,14 +37,16 @@ impl WillDenial {
     }
 }
 
-/// Everything except the policies. `is_admitted` is whether the client's credentials would be accepted now; `None` if that is unknown.
+/// Checks everything except the policies. `client` is the client identifier, and whether the client's credentials would be
+/// accepted now; `None` if the client is unknown.
 pub fn check(
     view: &View,
     tenant: &TenantName,
     topic: &Topic,
-    is_admitted: Option<bool>,
+    client: Option<(&str, bool)>,
 ) -> Result<(), WillDenial> {
-    if topic.is_system() {
+    let (client_id, is_admitted) = client.unzip();
+    if client_id.map_or(topic.is_system(), |id| topic.is_reserved_for(id.as_bytes())) {
         return Err(WillDenial::ReservedTopic);
     }
     // A deleted tenant has no policies, which would otherwise allow everything.

@@ -1,5 +1,6 @@
 //! Clients that we did not write, unmodified: mosquitto, paho (Python, C), rumqttc, mqtt.js, aioquic; certificates of every making.
 
+mod bridge;
 mod field;
 mod messages;
 mod mqttjs;

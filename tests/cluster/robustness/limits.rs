@@ -84,24 +84,24 @@ async fn deep_topics(fleet: &Fleet) -> Result<()> {
     counts("deep filters", || refused(fleet, "filters"), 4.0, work).await
 }
 
-/// A thousand are granted, no more.
+/// Ten thousand are granted, no more.
 async fn many_subscriptions(fleet: &Fleet) -> Result<()> {
     let work = async {
         let mut link = connected(&tls(fleet)?, V5, "many").await?;
         let mut codes = Vec::new();
-        for first in (0..1_200).step_by(100) {
-            let filters: Vec<String> = (first..first + 100).map(|number| format!("many/{number}")).collect();
+        for first in (0..10_500).step_by(500) {
+            let filters: Vec<String> = (first..first + 500).map(|number| format!("many/{number}")).collect();
             let filters: Vec<&str> = filters.iter().map(String::as_str).collect();
             codes.extend(subscribe(&mut link, &filters, QoS::AtMostOnce).await?);
         }
-        let expected = [vec![ReasonCode::Success; 1_000], vec![ReasonCode::QuotaExceeded; 200]].concat();
+        let expected = [vec![ReasonCode::Success; 10_000], vec![ReasonCode::QuotaExceeded; 500]].concat();
         ensure!(codes == expected, "{} granted", codes.iter().filter(|code| !code.is_error()).count());
         // One that it has already is none more.
         let again = subscribe(&mut link, &["many/1"], QoS::AtLeastOnce).await?;
         ensure!(again == [ReasonCode::GrantedQos1], "{again:?}");
         Ok(())
     };
-    counts("many subscriptions", || refused(fleet, "filters"), 200.0, work).await
+    counts("many subscriptions", || refused(fleet, "filters"), 500.0, work).await
 }
 
 fn pairs(count: usize) -> Result<Vec<ForwardedProperty>> {

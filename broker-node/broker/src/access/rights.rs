@@ -8,6 +8,7 @@ use revoq_mqtt::{ClientId, QoS, TopicFilter};
 use revoq_session::{Delivery, Message, TopicMaps};
 
 use super::lookup::Details;
+use crate::config::OwnToken;
 
 /// The policies that are for a client, ready to decide. Where its tenant has none for anybody, it may do everything.
 #[derive(Clone, Default)]
@@ -20,6 +21,8 @@ pub(crate) struct Rights {
     topic_maps: TopicMaps,
     /// What the control plane said of the client, if it was asked.
     details: Option<Arc<Details>>,
+    /// Set if the client's listener has `topic_token_required`.
+    pub(crate) own_token: Option<Arc<OwnToken>>,
 }
 
 /// What came of looking at the policies again.
@@ -109,7 +112,10 @@ impl Rights {
 
     #[inline]
     pub(crate) fn may_publish(&self, message: &Message) -> bool {
-        self.allow(|rules| rules.publish(message.topic().as_bytes(), message.qos().into(), message.retain()))
+        self.own_token.as_ref().is_none_or(|own| own.allows(message.topic().as_str()))
+            && self.allow(|rules| {
+                rules.publish(message.topic().as_bytes(), message.qos().into(), message.retain())
+            })
     }
 
     pub(crate) fn may_subscribe(&self, filter: &TopicFilter, qos: QoS) -> bool {

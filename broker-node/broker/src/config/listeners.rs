@@ -95,6 +95,9 @@ pub struct Listener {
     pub multi_stream: Option<bool>,
     /// Of all kinds but QUIC: where the topics of clients that show nothing hold their tokens.
     pub topic_token: Option<TopicToken>,
+    /// With `topic_token`: clients with a certificate need a token too, and a client may publish only under its
+    /// own token.
+    pub topic_token_required: bool,
 }
 
 impl Listener {
@@ -109,6 +112,7 @@ impl Listener {
             proxy_protocol: None,
             multi_stream: None,
             topic_token: None,
+            topic_token_required: false,
         }
     }
 }

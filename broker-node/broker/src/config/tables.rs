@@ -8,7 +8,8 @@ use super::values::{flatten, listen, origins, parse, truth, url_path};
 use super::{Listener, ListenerKind};
 use crate::error::Error;
 
-const KEYS: &str = "kind, listen, path, origins, proxy_protocol, multi_stream, topic_token";
+const KEYS: &str =
+    "kind, listen, path, origins, proxy_protocol, multi_stream, topic_token, topic_token_required";
 
 /// Where the tables stand, for errors.
 struct Place<'a> {
@@ -47,7 +48,7 @@ fn read_table(table: &toml::Table, place: &Place<'_>) -> Result<Vec<Listener>, E
     let mut kind: Option<ListenerKind> = None;
     let mut addresses: Vec<SocketAddr> = Vec::new();
     let (mut path, mut allowed, mut proxy_protocol, mut multi_stream) = (None, None, None, None);
-    let mut topic_token = None;
+    let (mut topic_token, mut topic_token_required) = (None, false);
     for (key, value) in table {
         let text = flatten(value).ok_or_else(|| {
             let problem = "expected a string, a list of strings, true or false".to_owned();
@@ -60,6 +61,7 @@ fn read_table(table: &toml::Table, place: &Place<'_>) -> Result<Vec<Listener>, E
             "proxy_protocol" => truth(&text).map(|read| proxy_protocol = Some(read)),
             "multi_stream" => truth(&text).map(|read| multi_stream = Some(read)),
             "topic_token" => parse(&text).map(|read| topic_token = Some(read)),
+            "topic_token_required" => truth(&text).map(|read| topic_token_required = read),
             "origins" => origins(&text).map(|read| allowed = Some(read)),
             _ => Err(format!("unknown key; known are {KEYS}")),
         };
@@ -82,6 +84,9 @@ fn read_table(table: &toml::Table, place: &Place<'_>) -> Result<Vec<Listener>, E
     if kind == ListenerKind::Quic && topic_token.is_some() {
         return Err(place.wrong("topic_token", "", "all kinds have it but quic".to_owned()));
     }
+    if topic_token_required && topic_token.is_none() {
+        return Err(place.wrong("topic_token_required", "true", "set topic_token too".to_owned()));
+    }
     if kind != ListenerKind::Quic && multi_stream.is_some() {
         let problem = format!("only kind quic has it, not {}", kind.name());
         return Err(place.wrong("multi_stream", "", problem));
@@ -92,6 +97,7 @@ fn read_table(table: &toml::Table, place: &Place<'_>) -> Result<Vec<Listener>, E
         proxy_protocol,
         multi_stream,
         topic_token: topic_token.clone(),
+        topic_token_required,
         ..Listener::new(kind, address)
     };
     Ok(addresses.into_iter().map(listener).collect())

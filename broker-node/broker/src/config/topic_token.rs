@@ -32,6 +32,19 @@ impl TopicToken {
     }
 }
 
+/// Restricts a client to its own token, in the topics that hold one.
+pub(crate) struct OwnToken {
+    pub(crate) form: TopicToken,
+    /// `None` if the client did not authenticate with a token.
+    pub(crate) token: Option<String>,
+}
+
+impl OwnToken {
+    pub(crate) fn allows(&self, topic: &str) -> bool {
+        self.form.token(topic).is_none_or(|token| Some(token) == self.token.as_deref())
+    }
+}
+
 impl FromStr for TopicToken {
     type Err = String;
 

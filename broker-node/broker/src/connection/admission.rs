@@ -1,10 +1,13 @@
 //! Admission of a CONNECT: authenticate the client, register it, check it against the view, then claim its
 //! client ID.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use revoq_credentials::{Cause, Credential, DeviceName, Keeping, Principal, State, TenantName, Verdict};
+use revoq_credentials::{
+    Cause, Credential, DeviceName, Keeping, Principal, SecretKind, State, TenantName, Verdict,
+};
 use revoq_mqtt::{ClientId, ReasonCode};
 use revoq_session::{Accept, Admission, ConnectRequest, SessionState, meant_will};
 use rustls::CertificateError;
@@ -17,7 +20,7 @@ use crate::clock::{self, Now};
 use crate::messages::Subscriptions;
 use crate::messages::sessions::Busy;
 use crate::messages::shard::{NotHeld, Wish};
-use crate::transport::{Arrival, Evidence};
+use crate::transport::{Arrival, Evidence, OwnToken, TopicToken};
 
 /// How long to wait for a credential change to reach this node. A node that takes longer soon loses its
 /// lease.
@@ -71,12 +74,13 @@ pub(super) struct Admitted {
 /// Authenticates and admits a client.
 ///
 /// On success, the client is registered, is allowed by a view loaded after its registration, and holds its
-/// client ID. `who` is set to the client's device if that is known, even if the client is rejected.
+/// client ID. It may publish to topics of the form `required` only under its own token. `who` is set to the client's device if that is known, even if the client is rejected.
 pub(super) async fn admit(
     server: &Server,
     arrival: &Arrival,
     request: &ConnectRequest,
     saying: Saying,
+    required: Option<TopicToken>,
     who: &mut Option<(TenantName, DeviceName)>,
 ) -> Result<Admitted, Refused> {
     let access = &*server.access;
@@ -84,14 +88,15 @@ pub(super) async fn admit(
     let shown = principal(access, &arrival.evidence).await;
     let mut principal = shown.inspect_err(|refused| who.clone_from(&refused.device))?;
     *who = principal.device.clone().map(|device| (principal.tenant.clone(), device));
-    let said = match saying {
-        Saying::Proven(password) => Some(password.into()),
+    let said = match &saying {
+        Saying::Proven(password) => Some(password.clone().into()),
         Saying::InTopic(token) => Some(login::token(server, token.as_deref(), who).await?),
         Saying::InConnect => login::said(server, arrival, &principal, request, who).await?,
     };
     if let Some(said) = said {
         principal = said.beside(principal, request.client_id.as_ref())?;
     }
+    let own_token = required.map(|form| own_token(form, &principal, saying, request)).transpose()?;
     let assigned = request.client_id.is_none().then(new_client_id).transpose()?;
     // Copy the ID, because a slice would keep the whole CONNECT packet in memory.
     let client_id = request.client_id.as_ref().map(ClientId::detached).or_else(|| assigned.clone());
@@ -113,7 +118,8 @@ pub(super) async fn admit(
     let revision = decide(server, &registered)?;
     let entry = registered.entry();
     let rights = access.rights(&entry.principal, &entry.client_id, now.boot).await;
-    let (rights, judged) = rights.map_err(login::no_answer)?;
+    let (mut rights, judged) = rights.map_err(login::no_answer)?;
+    rights.own_token = own_token.map(Arc::new);
     if !rights.may_connect() {
         server.metrics.denials.connect.inc();
         return Err(Refused::new(ReasonCode::NotAuthorized, "a policy denies it"));
@@ -133,6 +139,31 @@ pub(super) async fn admit(
     let is_logged = subscriptions.held.as_ref().is_some_and(|held| held.is_kept());
     let accept = Accept { client_id: assigned, session, topic_maps, is_logged, ..Accept::default() };
     Ok(Admitted { registered, subscriptions, judged, accept })
+}
+
+/// Restricts a client to the token with which it authenticated. Its will is checked now, because the message
+/// log does not know the listener when the will fires.
+fn own_token(
+    form: TopicToken,
+    principal: &Principal,
+    saying: Saying,
+    request: &ConnectRequest,
+) -> Result<OwnToken, Refused> {
+    let has_token = principal.secret.is_some_and(|secret| secret.kind == SecretKind::Token);
+    let token = match saying {
+        Saying::InTopic(token) => token,
+        Saying::InConnect | Saying::Proven(_) => {
+            request.username.as_ref().filter(|_| has_token).map(|token| token.as_str().to_owned())
+        }
+    };
+    let own = OwnToken { form, token };
+    if request.will.as_ref().is_some_and(|will| !own.allows(will.topic().as_str())) {
+        return Err(Refused::new(
+            ReasonCode::NotAuthorized,
+            "the will topic holds a token that is not the client's",
+        ));
+    }
+    Ok(own)
 }
 
 fn check_service(server: &Server, now: Now) -> Result<(), Refused> {
@@ -163,8 +194,10 @@ async fn claim_logged(
 ) -> Result<(Subscriptions, Option<Box<SessionState>>), Refused> {
     let (clean_start, expiry_s) = (request.clean_start, request.session_expiry_s);
     let will = request.will.clone().and_then(|will| meant_will(rights.topic_maps(), will));
-    let is_will_allowed =
-        will.as_ref().is_some_and(|will| !will.topic().is_system() && rights.may_publish(will));
+    let client_id = registered.entry().client_id.as_bytes();
+    let is_will_allowed = will
+        .as_ref()
+        .is_some_and(|will| !will.topic().is_reserved_for(client_id) && rights.may_publish(will));
     let will = will.map(|will| (will, request.will_delay_s));
     let mut wish = Wish { clean_start, expiry_s, revision, will, is_will_allowed };
     let mut claimed = server.sessions.claim_logged(registered.entry(), wish.clone(), rights.clone()).await;

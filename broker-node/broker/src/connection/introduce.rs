@@ -10,14 +10,20 @@ use crate::clock;
 use crate::transport::{Arrival, Evidence, TopicToken};
 
 impl Connection {
-    /// Returns whether the client presented no credentials. Returns `false` while the node accepts no new
-    /// clients, so that the client gets the usual rejection in CONNACK.
-    pub(super) fn is_nobody(&self, arrival: &Arrival, request: &ConnectRequest) -> bool {
+    /// Returns whether the client must send a token in its first topic: it sent no login, and has no certificate
+    /// or `is_required` is set. Returns `false` while the node accepts no new clients, so that the client gets
+    /// the usual rejection in CONNACK.
+    pub(super) fn needs_topic_token(
+        &self,
+        arrival: &Arrival,
+        request: &ConnectRequest,
+        is_required: bool,
+    ) -> bool {
         let is_silent = request.username.as_ref().is_none_or(|username| username.as_str().is_empty())
             && request.password.is_none()
             && self.authentication.is_none();
         is_silent
-            && matches!(arrival.evidence, Evidence::Anonymous)
+            && (is_required || matches!(arrival.evidence, Evidence::Anonymous))
             && self.server.access.serves_new(clock::now())
     }
 

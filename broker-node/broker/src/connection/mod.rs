@@ -33,7 +33,7 @@ use crate::access::{Access, Details, Entry, Refusal, Registered, Shut};
 use crate::clock;
 use crate::messages::{Sessions, Subscriptions};
 use crate::metrics::Metrics;
-use crate::transport::{Arrival, Entrance, Handshake, Slot, Slots, Stream, network};
+use crate::transport::{Arrival, Entrance, Handshake, Slot, Slots, Stream, TopicToken, network};
 use admission::{Admitted, admit};
 use answers::Delayed;
 use authenticate::Authentication;
@@ -173,7 +173,7 @@ async fn start(
     let Event::Connect(mut request) = event else { return Some((connection, Some(event))) };
     connection.arrival = None;
     let saying = match &topic_token {
-        Some(form) if connection.is_nobody(&arrival, &request) => {
+        Some((form, is_required)) if connection.needs_topic_token(&arrival, &request, *is_required) => {
             match connection.introduce(&mut request, form).await {
                 Ok(saying) => saying,
                 Err(event) => return Some((connection, Some(event))),
@@ -181,7 +181,8 @@ async fn start(
         }
         _ => connection.take_proven(),
     };
-    let admission = connection.admit(&arrival, &request, saying).await;
+    let required = topic_token.and_then(|(form, is_required)| is_required.then_some(form));
+    let admission = connection.admit(&arrival, &request, saying, required).await;
     let now = clock::now();
     connection.session.handle_admission(clock::tick(now), admission);
     // A resumed session may hold subscriptions and messages that the client is no longer authorized for.
@@ -239,9 +240,15 @@ impl Connection {
             .map_or(Saying::InConnect, Saying::Proven)
     }
 
-    async fn admit(&mut self, arrival: &Arrival, request: &ConnectRequest, saying: Saying) -> Admission {
+    async fn admit(
+        &mut self,
+        arrival: &Arrival,
+        request: &ConnectRequest,
+        saying: Saying,
+        required: Option<TopicToken>,
+    ) -> Admission {
         let mut who = None;
-        match admit(&self.server, arrival, request, saying, &mut who).await {
+        match admit(&self.server, arrival, request, saying, required, &mut who).await {
             Ok(Admitted { registered, subscriptions, judged, accept }) => {
                 self.server.metrics.admitted.inc();
                 self.log = subscriptions.held.as_ref().map(|_| Box::default());

@@ -278,7 +278,7 @@ impl Connection {
             (Output::Closed(reason), _) => return Some(Event::Closed(reason)),
             (Output::Publish { message, token }, Some(Attached { registered, subscriptions, .. })) => {
                 if let (Some(log), Some(held)) = (&mut self.log, &subscriptions.held)
-                    && subscriptions.may_publish(&message)
+                    && subscriptions.may_publish(registered.entry(), &message)
                 {
                     subscriptions.show(registered.entry(), &message);
                     log.publish(held, subscriptions, message, token);

@@ -127,6 +127,7 @@ impl Listeners {
             tls: tls.map(|tls| if is_websocket { &tls.http } else { &tls.mqtt }).cloned(),
             websocket: is_websocket.then(terms),
             topic_token: listener.topic_token.clone(),
+            topic_token_required: listener.topic_token_required,
         })
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct Subscriptions {
     /// The client's permissions.
     pub(crate) rights: Rights,
     filters: Vec<(TopicFilter, SubscriptionTerms)>,
-    /// Subscriptions with retained messages still to read. At most one cursor per filter.
+    /// Subscriptions with retained messages still to read. At most one cursor per filter and store.
     cursors: VecDeque<Cursor>,
     /// The client's claim in the message log. `None` if this node stores the session.
     pub(crate) held: Option<Box<Held>>,
@@ -283,10 +283,13 @@ impl Subscriptions {
     fn begin_retained(&mut self, filter: TopicFilter, terms: SubscriptionTerms, is_new: bool) {
         if terms.options.retain_handling.sends(is_new) && !filter.is_shared() {
             self.cursors.retain(|cursor| cursor.filter != filter);
-            // The node's `$SYS` statistics are not in the log.
-            let is_logged = self.held.is_some() && !filter.as_bytes().starts_with(SYS);
-            let new = if is_logged { Cursor::logged } else { Cursor::new };
-            self.cursors.push_back(new(filter, terms));
+            // Under `$SYS`, the node's statistics are local and the states of bridges are in the log.
+            if self.held.is_none() || filter.as_bytes().starts_with(SYS) {
+                self.cursors.push_back(Cursor::new(filter.clone(), terms));
+            }
+            if self.held.is_some() {
+                self.cursors.push_back(Cursor::logged(filter, terms));
+            }
         }
     }
 
@@ -369,8 +372,8 @@ impl Subscriptions {
     }
 
     /// Whether the client may publish a message.
-    pub(crate) fn may_publish(&self, message: &Message) -> bool {
-        !message.topic().is_system() && self.rights.may_publish(message)
+    pub(crate) fn may_publish(&self, entry: &Entry, message: &Message) -> bool {
+        !message.topic().is_reserved_for(entry.client_id.as_bytes()) && self.rights.may_publish(message)
     }
 
     /// Copies a message from this client to the administrators who watch it.
@@ -383,7 +386,7 @@ impl Subscriptions {
     /// there was a subscriber, and a future that the acknowledgement should wait for. An unauthorized message
     /// is not delivered.
     pub(crate) fn publish(&self, entry: &Entry, message: &Arc<Message>) -> (ReasonCode, Option<Told>) {
-        if message.topic().is_system() {
+        if message.topic().is_reserved_for(entry.client_id.as_bytes()) {
             return (ReasonCode::NotAuthorized, None);
         }
         if !self.rights.may_publish(message) {

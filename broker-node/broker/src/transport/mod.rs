@@ -20,7 +20,7 @@ pub(crate) use slots::{Slot, Slots, canonical, network};
 pub(crate) use stream::Stream;
 
 use crate::access::Transport;
-pub(crate) use crate::config::TopicToken;
+pub(crate) use crate::config::{OwnToken, TopicToken};
 use tls::{Acceptor, Candidate};
 use websocket::Terms;
 
@@ -33,10 +33,12 @@ pub(crate) enum Entrance {
 }
 
 impl Entrance {
-    /// Returns the listener's [`Layers::topic_token`].
-    pub(crate) fn topic_token(&self) -> Option<TopicToken> {
+    /// Returns the listener's [`Layers::topic_token`] and [`Layers::topic_token_required`].
+    pub(crate) fn topic_token(&self) -> Option<(TopicToken, bool)> {
         match self {
-            Entrance::Socket(_, _, layers) => layers.topic_token.clone(),
+            Entrance::Socket(_, _, layers) => {
+                Some((layers.topic_token.clone()?, layers.topic_token_required))
+            }
             Entrance::Quic(..) => None,
         }
     }
@@ -51,6 +53,8 @@ pub(crate) struct Layers {
     pub(crate) websocket: Option<Terms>,
     /// The position of the token in the topics of clients that connect without credentials.
     pub(crate) topic_token: Option<TopicToken>,
+    /// Whether every client needs its own token to publish to those topics.
+    pub(crate) topic_token_required: bool,
 }
 
 impl Layers {

@@ -216,15 +216,27 @@ impl ConnectProperties {
 
 /// Reads Protocol Name and Protocol Version, the first fields of the variable header.
 pub(crate) fn read_version(reader: &mut Reader<'_>) -> Result<Version, Fault> {
+    read_protocol(reader).map(|(version, _)| version)
+}
+
+/// Like [`read_version`], and also returns whether the client identifies itself as a bridge.
+pub(crate) fn read_protocol(reader: &mut Reader<'_>) -> Result<(Version, bool), Fault> {
+    /// mosquitto's extension of the protocol level, before MQTT 5.0.
+    const BRIDGE: u8 = 0x80;
     let name = reader.raw()?;
     let known = [Version::V31, Version::V311, Version::V5];
     if !known.iter().any(|version| version.name().as_bytes() == name) {
         return Err(Fault::ProtocolName);
     }
     let level = reader.u8()?;
-    let mut versions = known.into_iter();
-    let version = versions.find(|version| version.level() == level && version.name().as_bytes() == name);
-    version.ok_or(Fault::ProtocolVersion { level })
+    let is_bridge = level & BRIDGE != 0;
+    let matches = |version: &Version| {
+        version.level() == level & !BRIDGE
+            && version.name().as_bytes() == name
+            && !(is_bridge && version.is_v5())
+    };
+    let version = known.into_iter().find(matches).ok_or(Fault::ProtocolVersion { level })?;
+    Ok((version, is_bridge))
 }
 
 impl fmt::Debug for Connect {

@@ -21,7 +21,7 @@ pub use suback::{SubAck, UnsubAck};
 pub use subscribe::{RetainHandling, Subscribe, SubscribeOptions, Subscription, Unsubscribe};
 pub use will::Will;
 
-pub(crate) use connect::read_version;
+pub(crate) use connect::{read_protocol, read_version};
 pub(crate) use publish::{checked_len, first_byte};
 
 /// A control packet.

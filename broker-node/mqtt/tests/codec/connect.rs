@@ -31,8 +31,8 @@ fn unknown_protocol_names_and_levels_are_rejected() {
         ("MQTT", 3, level(3)),
         ("MQTT", 6, level(6)),
         ("MQIsdp", 4, level(4)),
-        // Mosquitto bridges set this private bit, and retry without it when rejected.
-        ("MQTT", 0x84, level(0x84)),
+        // MQTT 5.0 bridges use subscription options instead of this bit.
+        ("MQTT", 0x85, level(0x85)),
         ("mqtt", 4, ProtocolName),
         ("", 4, ProtocolName),
         ("MQTTX", 4, ProtocolName),
@@ -42,6 +42,16 @@ fn unknown_protocol_names_and_levels_are_rejected() {
         assert_eq!(Version::of_connect(&frame), None);
         assert_eq!(fault.reason().code(), 0x84);
         assert_rejected(name, frame, V5, fault);
+    }
+}
+
+#[test]
+fn the_protocol_levels_of_bridges_are_recognized() {
+    for (name, version) in [("MQIsdp", V31), ("MQTT", V311)] {
+        let frame = connect(name, 0x80 | version.level(), 0x02, &[&s("c")]);
+        assert_eq!(Version::of_connect(&frame), Some(version));
+        assert!(Connect::is_bridge(&frame));
+        assert!(!Connect::is_bridge(&connect(name, version.level(), 0x02, &[&s("c")])));
     }
 }
 

@@ -18,6 +18,7 @@ use crate::{Accept, Cause, Config, ConnectRequest, Error, Message, Output, Sessi
 #[derive(Debug)]
 pub(super) struct Candidate {
     version: Version,
+    is_bridge: bool,
     client_id: ClientId,
     keepalive_s: u16,
     session_expiry: SessionExpiry,
@@ -52,7 +53,7 @@ impl SessionExpiry {
 
 /// Handles the first packet, whose type is CONNECT. Any authentication exchange must finish by `deadline`.
 pub(super) fn receive(core: &mut Core, frame: Bytes, deadline: Tick) -> Result<State, Cause> {
-    let version = Version::of_connect(&frame);
+    let (version, is_bridge) = (Version::of_connect(&frame), Connect::is_bridge(&frame));
     let connect = match decode(frame, Version::V311) {
         Ok(Packet::Connect(connect)) => connect,
         Ok(_) => return Err(Cause::Failed(Error::ConnectExpected)),
@@ -63,7 +64,7 @@ pub(super) fn receive(core: &mut Core, frame: Bytes, deadline: Tick) -> Result<S
         return Err(refuse(core, reason, None));
     }
     let authentication = connect.properties.authentication.clone();
-    let (candidate, request) = accept(*connect, core);
+    let (candidate, request) = accept(*connect, is_bridge, core);
     let request = Box::new(request);
     if let Some(first) = authentication {
         let exchange = Exchange::begin(core, candidate, request, &first, deadline);
@@ -104,12 +105,13 @@ fn objection(connect: &Connect, config: &Config) -> Option<ReasonCode> {
 }
 
 /// Copies the fields that outlive the frame, so that an idle session does not keep a read buffer alive.
-fn accept(connect: Connect, core: &Core) -> (Candidate, ConnectRequest) {
+fn accept(connect: Connect, is_bridge: bool, core: &Core) -> (Candidate, ConnectRequest) {
     let properties = &connect.properties;
     let will = connect.will.as_ref().map(|will| Arc::new(will_message(will, core.config.qos_max, core.now)));
     let client_id = connect.client_id.detached();
     let candidate = Candidate {
         version: connect.version,
+        is_bridge,
         client_id: client_id.clone(),
         keepalive_s: connect.keepalive_s,
         session_expiry: SessionExpiry::of(&connect, &core.config),
@@ -262,6 +264,7 @@ impl Candidate {
         core.outbound.admit(state.in_flight, state.queue, window, aliases, keeps);
         Connected {
             keepalive_ms: u64::from(keepalive_s.unwrap_or(self.keepalive_s)) * 1500,
+            is_bridge: self.is_bridge,
             problem_information: self.problem_information,
             session_expiry_s: self.session_expiry.granted_s,
             is_to_last: self.session_expiry.asked_s > 0,

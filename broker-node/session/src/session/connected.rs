@@ -16,6 +16,8 @@ use crate::{Cause, Config, Error, Message, Rate, Tick};
 #[derive(Debug)]
 pub(super) struct Connected {
     pub(super) version: Version,
+    /// See [`Connect::is_bridge`](revoq_mqtt::Connect::is_bridge).
+    pub(super) is_bridge: bool,
     pub(super) client_id: ClientId,
     /// `None` unless the client used enhanced authentication.
     pub(super) authenticated: Option<Box<Authenticated>>,
@@ -48,6 +50,7 @@ impl Connected {
     pub(super) fn new(version: Version, client_id: ClientId, now: Tick) -> Connected {
         Connected {
             version,
+            is_bridge: false,
             client_id,
             authenticated: None,
             keepalive_ms: 0,

@@ -92,6 +92,9 @@ impl Connected {
             let fresh = self.subscriptions.insert(filter.clone()).then(|| filter.clone());
             verdicts.push(Verdict::Asked { fresh });
             options.qos = options.qos.min(core.config.qos_max);
+            options.retain_as_published |= self.is_bridge;
+            // No Local is undefined for shared subscriptions ([MQTT-3.8.3-4]).
+            options.no_local |= self.is_bridge && !filter.is_shared();
             filters.push((filter, SubscriptionTerms { options, id: subscription_id, stream, is_mapped }));
         }
         if filters.is_empty() {

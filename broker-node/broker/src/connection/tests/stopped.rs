@@ -36,7 +36,7 @@ async fn connection(bench: &Bench) -> (Connection, Client<TcpStream>) {
         let Event::Connect(request) = poll_fn(|cx| connection.poll(cx)).await else {
             panic!("CONNECT comes")
         };
-        let admission = connection.admit(&arrival, &request, Saying::InConnect).await;
+        let admission = connection.admit(&arrival, &request, Saying::InConnect, None).await;
         connection.session.handle_admission(clock::tick(clock::now()), admission);
         let answered = poll_fn(|cx| Poll::Ready(connection.poll_write(cx))).await;
         answered.expect("no fault");

@@ -79,7 +79,8 @@ impl FiredWill {
     /// up.
     fn authorize(&mut self, view: &View) -> Result<(), WillDenial> {
         let is_admitted = view.verdict(&self.principal, clock::now().millis()) == Verdict::Allow;
-        will::check(view, &self.principal.tenant, self.message.topic(), Some(is_admitted))?;
+        let client = Some((self.client_id.as_str(), is_admitted));
+        will::check(view, &self.principal.tenant, self.message.topic(), client)?;
         if self.rights.renew(view, &self.principal, &self.client_id) == Renewed::NeedDetails {
             return Err(WillDenial::Undecidable);
         }

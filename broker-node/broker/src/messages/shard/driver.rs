@@ -15,7 +15,7 @@ use revoq_mqtt::PACKET_SIZE_MAX;
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
 use revoq_routing::Notice;
-use revoq_shard::{Command, Down, Items, Position, Share, Up};
+use revoq_shard::{COMMAND_BYTES_PORTABLE, Command, Down, Items, Position, Share, Up};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -61,13 +61,34 @@ struct Listener<'a> {
     shard: &'a Arc<Shard>,
     /// The sequence number of this process's last renewal, across all streams.
     sequence: &'a mut u64,
-    /// Outstanding renewals, each with the time just before it was sent.
-    renewals: VecDeque<(u64, Now)>,
+    renewals: VecDeque<Renewal>,
     heard: Instant,
     /// Whether the interest of persistent sessions has been fully announced.
     is_announced: bool,
     /// The claims that the log has confirmed so far.
     held: HashSet<Position>,
+    /// The highest index that the leader has announced.
+    announced: u64,
+    /// Present until the log has shown that it is the one that earlier streams led to.
+    unverified: Option<Unverified>,
+}
+
+/// An outstanding request for a lease.
+struct Renewal {
+    sequence: u64,
+    /// The time just before it was sent.
+    sent: Now,
+    /// The position of the last retained message that this node had seen by then.
+    retained: Position,
+}
+
+/// In a log that was replaced, a queue number may belong to another tenant. Pushed messages are therefore skipped
+/// until the log has applied a new command, which it does only if it has all earlier ones.
+struct Unverified {
+    /// The highest command number that was answered on earlier streams.
+    answered: u64,
+    /// The position of the last message that was skipped.
+    skipped: Option<Position>,
 }
 
 impl Shard {
@@ -82,15 +103,20 @@ impl Shard {
             let served = listener.is_announced;
             self.talk.lock().end();
             if served {
-                tracing::warn!(replica = address, reason = status.message(), "the log of messages was lost");
+                tracing::info!(
+                    replica = address,
+                    reason = status.message(),
+                    "the stream to the message log ended"
+                );
                 pause = PAUSE_MIN;
             } else {
                 tracing::debug!(
                     replica = address,
                     reason = status.message(),
-                    "not served by the log of messages"
+                    "not served by the message log"
                 );
             }
+            self.note_failure(address, status.message());
             let named = status.metadata().get("leader").and_then(|leader| leader.to_str().ok());
             if !named.is_some_and(|leader| self.prefer(leader)) {
                 self.leader.failed(address);
@@ -125,7 +151,7 @@ impl Shard {
             return tracing::error!(tenant, "the log sent a will that cannot be read");
         };
         // Until the log authorizes wills, it forwards whatever a node of an earlier release stored.
-        if will.topic().is_system() {
+        if will.topic().is_system() && will.topic().bridge_id().is_none() {
             self.metrics.dropped_wills(WillDenial::ReservedTopic).inc();
             return self.tell(&Command::Spoken(position));
         }
@@ -151,7 +177,10 @@ impl Keeper for Shard {
 impl<'a> Listener<'a> {
     fn new(shard: &'a Arc<Shard>, sequence: &'a mut u64) -> Listener<'a> {
         let (renewals, heard) = (VecDeque::new(), Instant::now());
-        Listener { shard, sequence, renewals, heard, is_announced: false, held: HashSet::new() }
+        let answered = shard.talk.lock().last_answered();
+        let unverified = (answered > 0).then_some(Unverified { answered, skipped: None });
+        let (is_announced, held, announced) = (false, HashSet::new(), 0);
+        Listener { shard, sequence, renewals, heard, is_announced, held, announced, unverified }
     }
 
     /// Reads the stream until it ends, and returns the reason.
@@ -165,11 +194,14 @@ impl<'a> Listener<'a> {
         let mut client = client(replica);
         let opening = client.serve(Outgoing { shard: self.shard.clone(), stream });
         let opened = timeout(OPEN_TIMEOUT, opening).await;
-        let mut frames = opened.map_err(|_| Status::unavailable("no answer to Serve"))??.into_inner();
+        let opened = opened.map_err(|_| Status::unavailable("no response to Serve"))??;
+        let stated =
+            opened.metadata().get("command-bytes-max").and_then(|max| max.to_str().ok()?.parse().ok());
+        let mut frames = opened.into_inner();
         // The leader now announces the interest of persistent sessions from scratch. Until it has finished,
         // they are assumed to want every message.
         self.shard.mesh.begin_kept();
-        self.shard.talk.lock().open();
+        self.shard.talk.lock().open(stated.unwrap_or(COMMAND_BYTES_PORTABLE));
         self.heard = Instant::now();
         let mut renew_at = self.heard;
         loop {
@@ -195,7 +227,7 @@ impl<'a> Listener<'a> {
         if self.heard.elapsed() > lease {
             return Err(Status::unavailable("the replica is silent"));
         }
-        let oldest = self.renewals.front().map(|(_, sent)| clock::now().boot.saturating_sub(sent.boot));
+        let oldest = self.renewals.front().map(|oldest| clock::now().boot.saturating_sub(oldest.sent.boot));
         if oldest.is_some_and(|waited| waited > duration_millis(lease)) {
             return Err(Status::unavailable("the replica grants no lease"));
         }
@@ -205,14 +237,23 @@ impl<'a> Listener<'a> {
     fn renew(&mut self) {
         *self.sequence += 1;
         // The lease is measured from before the request is sent.
-        self.renewals.push_back((*self.sequence, clock::now()));
+        let (sequence, retained) = (*self.sequence, self.shard.mesh.last_retained());
+        self.renewals.push_back(Renewal { sequence, sent: clock::now(), retained });
         self.shard.talk.lock().say(&Up::Renew(*self.sequence));
     }
 
     fn grant(&mut self, granted: u64, lease_ms: u64) {
-        while let Some((sequence, sent)) = self.renewals.pop_front_if(|(sequence, _)| *sequence <= granted) {
+        while let Some(Renewal { sequence, sent, retained }) =
+            self.renewals.pop_front_if(|renewal| renewal.sequence <= granted)
+        {
             if sequence == granted {
                 self.shard.freshness.grant(sent, lease_ms);
+                self.shard.note_lease();
+                // The leader has announced everything that was committed before the renewal. A later position is
+                // from a log that was replaced, and reads would wait for it forever.
+                if retained.index() > self.announced {
+                    self.shard.mesh.rewind_retained(retained, Position::end_of(self.announced));
+                }
             }
         }
     }
@@ -224,9 +265,9 @@ impl<'a> Listener<'a> {
         {
             match item {
                 Down::Answer { number, position, outcome } => {
-                    self.shard.answer(number, Logged { position, outcome });
+                    self.answer(number, Logged { position, outcome })
                 }
-                Down::Gap(from) => self.shard.talk.lock().resend(from),
+                Down::Gap(from) => self.resend(from)?,
                 Down::Interest { tenant, filter, is_wanted, .. } => {
                     interest.extend(kept_notice(tenant, filter, is_wanted));
                 }
@@ -247,9 +288,11 @@ impl<'a> Listener<'a> {
                     self.shard.talk.lock().set_time(time);
                     self.grant(sequence, lease_ms);
                 }
-                Down::Message { position, publisher, filters, message } => {
-                    self.shard.deliver(position, publisher, &filters, frame.slice_ref(message));
-                }
+                Down::Message { position, publisher, filters, message } => match &mut self.unverified {
+                    Some(unverified) => unverified.skipped = Some(position),
+                    None if message.is_empty() => self.shard.miss_in(&filters, position),
+                    None => self.shard.deliver(position, publisher, &filters, frame.slice_ref(message)),
+                },
                 Down::From(position) => self.shard.feed(position),
                 Down::Missed(position) => self.shard.miss(position),
                 Down::Members { tenant, filter, members, present } => {
@@ -261,8 +304,29 @@ impl<'a> Listener<'a> {
         Ok(())
     }
 
+    fn answer(&mut self, number: u64, logged: Logged) {
+        self.shard.answer(number, logged);
+        let verified = self.unverified.take_if(|unverified| number > unverified.answered);
+        if let Some(skipped) = verified.and_then(|verified| verified.skipped) {
+            self.shard.miss(skipped);
+        }
+    }
+
+    /// Handles the log's report that it expects the command with this number next.
+    fn resend(&self, from: u64) -> Result<(), Status> {
+        let mut talk = self.shard.talk.lock();
+        if from > talk.last_answered() {
+            talk.resend(from);
+            return Ok(());
+        }
+        drop(talk);
+        self.shard.start_over();
+        Err(Status::aborted("the message log was restored or replaced"))
+    }
+
     /// Confirms that this node knows the interest of persistent sessions up to this log index.
     fn acknowledge(&mut self, index: u64) {
+        self.announced = self.announced.max(index);
         if !std::mem::replace(&mut self.is_announced, true) {
             self.shard.mesh.complete_kept();
         }

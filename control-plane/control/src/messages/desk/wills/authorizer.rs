@@ -54,7 +54,12 @@ impl<'a> Authorizer<'a> {
         let is_admitted =
             client.as_ref().map(|client| client.is_admitted(&mut self.admissions, self.now)).transpose()?;
         let (topic, qos, retain) = (will.message.topic(), will.message.qos().into(), will.message.retain());
-        let checked = will::check(self.admissions.view(), &tenant, topic, is_admitted);
+        let checked = will::check(
+            self.admissions.view(),
+            &tenant,
+            topic,
+            client.as_ref().map(|client| client.id).zip(is_admitted),
+        );
         if checked.is_err() || !policies.are_in_force() {
             return Ok(checked);
         }
