@@ -19,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 
 /// Long enough for a busy machine; what takes longer hangs.
 pub const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
-const PACKET_MAX: u32 = 4 * 1024 * 1024;
+const PACKET_MAX: u32 = 32 * 1024 * 1024;
 
 /// A certificate with its key, both as a client presents them.
 pub struct Leaf {

@@ -47,11 +47,13 @@ pub(crate) async fn serve_joining(listener: TcpListener, stop: CancellationToken
     }
 }
 
-/// 200 while new sessions are served; else 503, and why.
+/// Responds with 200 while new sessions are served, and otherwise with 503 and the reason. An outage of the
+/// message log is reported on a second line. It affects all nodes alike, so it does not change the status code.
 async fn ready(State(node): State<Arc<Node>>) -> impl IntoResponse {
+    let outage = node.shard.outage().map(|outage| outage + "\n").unwrap_or_default();
     match node.unready() {
-        None => (StatusCode::OK, "ready\n".to_owned()),
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+        None => (StatusCode::OK, format!("ready\n{outage}")),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n{outage}")),
     }
 }
 

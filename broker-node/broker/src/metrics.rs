@@ -62,6 +62,7 @@ pub(crate) struct Metrics {
     pub(crate) pauses: Counter,
     pub(crate) denials: Denials,
     pub(crate) mesh: Mesh,
+    pub(crate) log: MessageLog,
     pub(crate) limits: Limits,
     faults: Counters,
     handshake_failures: Counters,
@@ -134,6 +135,13 @@ pub(crate) struct Mesh {
     pub(crate) lost: [Counter; 3],
 }
 
+/// The node's connection to the message log.
+pub(crate) struct MessageLog {
+    pub(crate) available: Level,
+    /// PUBACK and PUBREC packets that wait for a commit.
+    pub(crate) withheld: Level,
+}
+
 /// Refusals by the limit that made them.
 pub(crate) struct Limits {
     pub(crate) connections: Counter,
@@ -155,6 +163,10 @@ pub(crate) struct Limits {
     /// Sessions of clients that are away.
     pub(crate) sessions: Counter,
     pub(crate) usage: Counter,
+    /// Messages that the message log refused because its storage is full.
+    pub(crate) log_quota: Counter,
+    /// Messages that are too large for the message log.
+    pub(crate) log_message_size: Counter,
 }
 
 /// Registers one family and hands out the counter of each label.
@@ -238,7 +250,7 @@ impl Metrics {
             cuts: Cuts::new(|why| cuts.of(why)),
             resets: b.counter("resets", "Connections reset because they did not close in time"),
             gate_seconds,
-            delivered: b.counter("delivered_messages", "Messages handed to clients' mailboxes"),
+            delivered: b.counter("delivered_messages", "Messages delivered, counted once per recipient"),
             published: b.counter("published_messages", "Messages taken from clients"),
             dropped: b.counter("dropped_messages", "QoS 0 messages dropped because a client was too slow"),
             expired: b
@@ -253,6 +265,7 @@ impl Metrics {
             pauses: b.counter("pauses", "Pauses of this machine that the control plane's clock showed"),
             denials: Denials::new(&denials),
             mesh,
+            log: MessageLog::new(&mut b),
             limits: Limits::new(&limits),
             faults,
             handshake_failures,
@@ -346,6 +359,19 @@ impl Mesh {
     }
 }
 
+impl MessageLog {
+    fn new(b: &mut Builder) -> MessageLog {
+        MessageLog {
+            available: b
+                .level("message_log_available", "1 while the message log serves this node, or is not used"),
+            withheld: b.level(
+                "withheld_acknowledgements",
+                "PUBACK and PUBREC packets that wait for the message log",
+            ),
+        }
+    }
+}
+
 impl Limits {
     fn new(limits: &Counters) -> Limits {
         Limits {
@@ -365,6 +391,8 @@ impl Limits {
             queued: limits.of("queued"),
             sessions: limits.of("sessions"),
             usage: limits.of("usage"),
+            log_quota: limits.of("log_quota"),
+            log_message_size: limits.of("log_message_size"),
         }
     }
 }

@@ -176,6 +176,7 @@ impl Node {
         metrics.retained_bytes.set(bytes as u64);
         metrics.lease_left_ms.set(access.freshness.left(clock::now()));
         metrics.clock_skew.set(self.epoch.skew_ms(clock::now()) / 1_000);
+        metrics.log.available.set(u64::from(self.shard.outage().is_none()));
         metrics.ready.set(u64::from(self.unready().is_none()));
     }
 }

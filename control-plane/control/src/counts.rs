@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use crate::messages::Figures;
@@ -60,6 +61,8 @@ pub(crate) enum Limit {
     Followers,
     /// Parts of the console's pages that could not follow the cluster.
     Pages,
+    /// Reads of the message log that waited for memory.
+    Responses,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -80,11 +83,18 @@ pub(crate) struct Counts {
     limits: Family<Name, Counter<u64, AtomicU64>>,
     /// Of the replica that leads the log of messages.
     pub(crate) messages: Figures,
+    /// The size of the responses to reads of the message log that have not been sent yet.
+    pub(crate) response_bytes: Gauge,
 }
 
 impl Counts {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let Counts { snapshots, cut_off, limits, messages } = self;
+        let Counts { snapshots, cut_off, limits, messages, response_bytes } = self;
+        registry.register(
+            "messages_response_bytes",
+            "Bytes of unsent responses to reads of the message log",
+            response_bytes.clone(),
+        );
         messages.register(registry);
         registry.register(
             "watch_snapshots",
@@ -132,6 +142,7 @@ impl Counts {
             Limit::Renewals => "renewals",
             Limit::Followers => "followers",
             Limit::Pages => "pages",
+            Limit::Responses => "responses",
         };
         if times > 0 {
             self.named_limit(name, u64::try_from(times).unwrap_or(u64::MAX));

@@ -6,7 +6,6 @@ use std::time::Duration;
 use revoq_proto::v1::backups_server::BackupsServer;
 use revoq_proto::v1::founding_server::FoundingServer;
 use revoq_proto::v1::joining_server::JoiningServer;
-use revoq_proto::v1::messages_server::MessagesServer;
 use revoq_proto::v1::peer_server::PeerServer;
 use revoq_proto::{FILE_DESCRIPTOR_SET, GRPC_MESSAGE_MAX};
 use tokio::task::JoinHandle;
@@ -64,9 +63,7 @@ pub(crate) fn serve(
     let peer = PeerServer::new(PeerService::new(services.plane.clone()))
         .max_decoding_message_size(GRPC_MESSAGE_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_MAX);
-    let messages = MessagesServer::new(MessagesService::new(services.plane.messages.clone()))
-        .max_decoding_message_size(GRPC_MESSAGE_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_MAX);
+    let messages = MessagesService::server(&services.plane);
     let routes = services
         .api
         .routes()

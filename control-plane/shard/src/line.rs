@@ -10,8 +10,11 @@ const COMMANDS_MAX: usize = 4096;
 /// The maximum total size of unanswered commands, in bytes. A single command is always accepted.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The maximum size of a command, in bytes: the broker's default MQTT packet size limit, plus metadata.
-pub const COMMAND_BYTES_MAX: usize = 1056 * 1024;
+/// The maximum size of a command, in bytes: a payload of 16 MiB, with room for its topic and properties.
+pub const COMMAND_BYTES_MAX: usize = 17 * 1024 * 1024;
+/// The size of the largest command that every release accepts: the broker's default MQTT packet size limit,
+/// plus metadata.
+pub const COMMAND_BYTES_PORTABLE: usize = 1056 * 1024;
 /// An item that is not a valid command. It replaces an oversized command, and its outcome is `Unknown`.
 pub const NOTHING: &[u8] = &[0xf6];
 
@@ -25,8 +28,12 @@ pub struct Line {
     last: u64,
     /// The highest sequence number sent on the current stream.
     sent: u64,
-    /// Encoded items other than commands that have yet to be sent.
-    items: Vec<u8>,
+    /// The highest sequence number that was answered.
+    last_answered: u64,
+    /// Frames of items other than commands that have yet to be sent.
+    items: VecDeque<Vec<u8>>,
+    /// The size of the largest command that the current stream accepts, once its replica has stated it.
+    command_bytes_max: Option<usize>,
     is_open: bool,
 }
 
@@ -80,6 +87,7 @@ impl Line {
         let Ok(at) = self.unanswered.binary_search_by_key(&number, |(number, _)| *number) else {
             return Heard::Again;
         };
+        self.last_answered = self.last_answered.max(number);
         // This is almost always the oldest command.
         if let Some((_, bytes)) = self.unanswered.remove(at) {
             self.bytes -= bytes.len();
@@ -87,11 +95,24 @@ impl Line {
         Heard::First
     }
 
+    /// The highest sequence number that was answered, or 0. A log that expects this number or a lower one has
+    /// lost commands that it had applied.
+    #[must_use]
+    pub fn last_answered(&self) -> u64 {
+        self.last_answered
+    }
+
     /// Starts a new stream and requests the `wanted` filters on it. All unanswered commands are resent.
     pub fn open(&mut self, wanted: Vec<Position>) {
-        (self.sent, self.is_open) = (0, true);
+        (self.sent, self.is_open, self.command_bytes_max) = (0, true, None);
         self.items.clear();
         self.say(&Up::Want(wanted));
+    }
+
+    /// Sets the size of the largest command that the current stream accepts. Until then, commands are sent only
+    /// up to the first that exceeds [`COMMAND_BYTES_PORTABLE`].
+    pub fn set_command_bytes_max(&mut self, bytes: usize) {
+        self.command_bytes_max = Some(bytes);
     }
 
     /// Records that the stream has ended.
@@ -106,8 +127,14 @@ impl Line {
 
     /// Sends an item other than a command. It is not resent on the next stream.
     pub fn say(&mut self, item: &Up<'_>) {
-        if self.is_open {
-            wire::put(item, &mut self.items);
+        if !self.is_open {
+            return;
+        }
+        if self.items.back().is_none_or(|frame| frame.len() >= FRAME_BYTES) {
+            self.items.push_back(Vec::new());
+        }
+        if let Some(frame) = self.items.back_mut() {
+            wire::put(item, frame);
         }
     }
 
@@ -116,10 +143,19 @@ impl Line {
         if !self.is_open {
             return None;
         }
-        let mut frame = std::mem::take(&mut self.items);
+        let mut frame = self.items.pop_front().unwrap_or_default();
+        if !self.items.is_empty() {
+            // A command must not overtake an earlier item.
+            return Some(frame);
+        }
         let begin = self.unanswered.partition_point(|(number, _)| *number <= self.sent);
         let (mut commands, mut first, mut count) = (Vec::new(), 0, 0);
         for (number, bytes) in self.unanswered.range(begin..) {
+            let bytes = match self.command_bytes_max {
+                None if bytes.len() > COMMAND_BYTES_PORTABLE => break,
+                Some(max) if bytes.len() > max => NOTHING,
+                _ => bytes.as_slice(),
+            };
             // Sequence numbers in a frame must be consecutive, but an answered command can leave a gap.
             let follows = count == 0 || *number == first + count;
             if count > 0 && (!follows || commands.len() + bytes.len() > FRAME_BYTES) {
@@ -143,18 +179,54 @@ mod tests {
     use super::*;
     use crate::Items;
 
-    #[test]
-    fn a_command_that_is_too_large_is_not_said() {
-        for (size, fits) in [(COMMAND_BYTES_MAX, true), (COMMAND_BYTES_MAX + 1, false)] {
-            let (mut line, command) = (Line::default(), vec![7; size]);
-            line.open(Vec::new());
-            assert_eq!(line.push(command.clone()), 1);
-            let frame = line.take_frame().expect("a frame");
+    /// Returns the sizes of the commands in the frames that are ready.
+    fn sent(line: &mut Line) -> Vec<usize> {
+        let mut sizes = Vec::new();
+        while let Some(frame) = line.take_frame() {
             let mut items = Items::new(&frame);
-            assert_eq!(items.take().expect("an item"), Some(Up::Want(Vec::new())));
-            let commands = if fits { &command[..] } else { NOTHING };
-            let said = items.take::<Up<'_>>().expect("an item");
-            assert!(said == Some(Up::Commands { first: 1, count: 1, commands }), "{size} bytes");
+            while let Some(item) = items.take::<Up<'_>>().expect("an item") {
+                if let Up::Commands { commands, .. } = item {
+                    sizes.push(commands.len());
+                }
+            }
         }
+        sizes
+    }
+
+    #[test]
+    fn a_large_command_waits_for_the_limit_of_its_stream() {
+        for (size, max, expected) in [
+            (COMMAND_BYTES_PORTABLE + 1, COMMAND_BYTES_PORTABLE, NOTHING.len()),
+            (COMMAND_BYTES_MAX, COMMAND_BYTES_MAX, COMMAND_BYTES_MAX),
+        ] {
+            let mut line = Line::default();
+            line.push(vec![7; COMMAND_BYTES_PORTABLE]);
+            line.push(vec![7; size]);
+            for _stream in 0..2 {
+                line.open(Vec::new());
+                assert_eq!(sent(&mut line), [COMMAND_BYTES_PORTABLE]);
+                line.set_command_bytes_max(max);
+                assert_eq!(sent(&mut line), [expected]);
+            }
+        }
+    }
+
+    #[test]
+    fn an_oversized_command_is_replaced() {
+        let mut line = Line::default();
+        line.open(Vec::new());
+        line.push(vec![7; COMMAND_BYTES_MAX + 1]);
+        assert_eq!(sent(&mut line), [NOTHING.len()]);
+    }
+
+    #[test]
+    fn many_items_take_several_frames_and_precede_later_commands() {
+        let mut line = Line::default();
+        line.open(Vec::new());
+        (0..100).for_each(|_| line.say(&Up::Leave(vec![Position(u64::MAX); 1000])));
+        line.push(vec![7; 10]);
+        let frames: Vec<_> = std::iter::from_fn(|| line.take_frame()).collect();
+        assert!(frames.iter().all(|frame| frame.len() < 2 * FRAME_BYTES));
+        assert!(frames.last().expect("a frame").ends_with(&[7; 10]));
     }
 }

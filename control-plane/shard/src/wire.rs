@@ -69,7 +69,8 @@ pub enum Down<'b> {
         /// The filters that match it.
         #[n(2)]
         filters: Vec<Position>,
-        /// The message, in the `revoq-message` wire format.
+        /// The message, in the `revoq-message` wire format. Empty if it exceeds
+        /// [`crate::COMMAND_BYTES_PORTABLE`]: sessions then read it in a page, within the memory budget for reads.
         #[cbor(b(3), with = "minicbor::bytes")]
         message: &'b [u8],
     },

@@ -1,50 +1,285 @@
-//! Large messages in the log: it has room for every packet that broker nodes take by default. What operators let in beyond that is
-//! refused, and holds up nobody.
+//! Large messages and large sessions in the message log.
 
-use anyhow::{Result, ensure};
-use revoq_mqtt::{Packet, ReasonCode};
-use revoq_tests::{Client, Fleet, Plan};
+use std::time::Duration;
 
-use super::{come, next, retained};
+use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::try_join_all;
+use revoq_mqtt::{Packet, PacketId, Publish, QoS, ReasonCode, Version};
+use revoq_proto::{GRPC_PAGE_MAX, v1};
+use revoq_tests::{Client, Device, Fleet, Host, Plan, Released, released, until};
 
-/// As large as a packet may be by default, ...
-const PACKET: usize = 1024 * 1024;
-/// ... of which a payload has all but the header, the topic `large`, the identifier and the properties.
-const PAYLOAD: usize = PACKET - 4 - 7 - 2 - 1;
-/// More than a replica reads in one piece.
-const TOO_LARGE: usize = 20 * 1024 * 1024;
+use super::{LED_WITHIN, come, long, next, retain, retained};
 
-/// Publishes with RETAIN; the answer.
-async fn answer(client: &mut Client, size: usize) -> Result<ReasonCode> {
-    client.send(&retained("large", &"x".repeat(size))?).await?;
+const MIB: usize = 1024 * 1024;
+/// The largest payload that the log must store.
+const LARGEST: usize = 16 * MIB;
+const TOO_LARGE: usize = 18 * MIB;
+
+fn plan(replicas: usize, brokers: usize) -> Plan {
+    let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "33554432")];
+    let settings = vec![("sessions", "replicated")];
+    Plan { replicas, brokers, settings, broker_environment, ..Plan::default() }
+}
+
+/// Publishes with RETAIN, and returns the reason code.
+async fn answer(client: &mut Client, topic: &str, size: usize) -> Result<ReasonCode> {
+    client.send(&retained(topic, &"x".repeat(size))?).await?;
     match client.receive().await? {
         Packet::PubAck(ack) => Ok(ack.reason),
-        other => anyhow::bail!("PUBACK is due, not {other:?}"),
+        other => bail!("expected PUBACK, received {other:?}"),
+    }
+}
+
+async fn connect_v3(fleet: &Fleet, device: &Device, client_id: &str) -> Result<Client> {
+    let tls = fleet.tls(Some(&device.leaf))?;
+    let attempt = Client::connect(fleet.broker(0), tls, Version::V311, client_id).await?;
+    attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))
+}
+
+/// Waits until the cluster has enabled messages above 1 MiB, which takes a moment after its start.
+async fn until_enabled(fleet: &Fleet, device: &Device) -> Result<()> {
+    until("large messages are stored", LED_WITHIN, || async {
+        let mut probe = fleet.connect(0, device, "probe").await?;
+        Ok((!answer(&mut probe, "probe", 2 * MIB).await?.is_error()).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_up_to_16_mib_are_queued_and_retained() -> Result<()> {
+    let fleet = Fleet::start(plan(if long() { 3 } else { 1 }, 1)).await?;
+    let device = fleet.issue("device").await?;
+    until_enabled(&fleet, &device).await?;
+    let (mut connected, _) = come(&fleet, 0, &device, "connected").await?;
+    connected.subscribe("large/#").await?;
+    come(&fleet, 0, &device, "offline").await?.0.subscribe("large/+").await?;
+    let (sizes, mut publisher) = ([2_000_000, LARGEST, 1], connect_v3(&fleet, &device, "publisher").await?);
+    for (number, size) in sizes.into_iter().enumerate() {
+        answer(&mut publisher, &format!("large/{number}"), size).await?;
+    }
+    let (offline, _) = come(&fleet, 0, &device, "offline").await?;
+    let mut late = fleet.connect(0, &device, "late").await?;
+    late.subscribe("large/#").await?;
+    for (name, mut client) in [("connected", connected), ("offline", offline), ("late", late)] {
+        for size in sizes {
+            let length = client.next_message().await?.payload.len();
+            ensure!(length == size, "{name} received {length} bytes instead of {size}");
+        }
+    }
+    let request =
+        v1::ListRetainedRequest { tenant: "default".into(), filter: "large/1".into(), ..Default::default() };
+    let client = v1::retained_client::RetainedClient::new(fleet.channel(0)?);
+    let listed = client.max_decoding_message_size(GRPC_PAGE_MAX).list(request).await?.into_inner();
+    ensure!(listed.messages.first().context("it is listed")?.payload.len() == LARGEST);
+    let json = fleet.revoqctl_ok(&["retained", "list", "probe", "--output", "json"]).await?;
+    ensure!(json.len() > 2 * MIB, "{json}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_message_is_never_acknowledged_as_stored() -> Result<()> {
+    let fleet = Fleet::start(plan(1, 1)).await?;
+    let device = fleet.issue("device").await?;
+    let mut publisher = fleet.connect(0, &device, "modern").await?;
+    ensure!(answer(&mut publisher, "large", TOO_LARGE).await? == ReasonCode::ImplementationSpecificError);
+    ensure!(!answer(&mut publisher, "large", 1).await?.is_error(), "the next message is stored");
+    let Packet::Publish(large) = retained("large", &"x".repeat(TOO_LARGE))? else { bail!("no PUBLISH") };
+    for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        let mut publisher = connect_v3(&fleet, &device, "legacy").await?;
+        let refused = Packet::Publish(Publish { qos, packet_id: PacketId::new(2), ..large.clone() });
+        publisher.send_all(&[retained("small", "stored")?, refused]).await?;
+        let first = publisher.receive().await?;
+        ensure!(matches!(&first, Packet::PubAck(ack) if ack.packet_id.get() != 2), "{first:?}");
+        let second = publisher.receive_or_end().await?;
+        ensure!(second.is_none(), "{qos:?}: received {second:?} instead of the end of the connection");
+    }
+    let refusals = fleet.metric(0, "revoq_broker_limit_refusals_total", "log_message_size").await?;
+    ensure!(refusals == 3.0, "{refusals} refusals");
+    let listed = fleet.revoqctl_ok(&["session", "refused", "--output", "json"]).await?;
+    ensure!(listed.contains("legacy") && listed.contains("too large for the message log"), "{listed}");
+    ensure!(fleet.broker_process(0).log().contains("too large for the message log"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delivery_continues_after_a_full_socket_without_any_acknowledgement() -> Result<()> {
+    const MESSAGES: usize = 200;
+    let fleet = Fleet::start(plan(1, 1)).await?;
+    let device = fleet.issue("device").await?;
+    let (mut persistent, _) = come(&fleet, 0, &device, "persistent").await?;
+    persistent.subscribe("large/#").await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    for number in 0..MESSAGES {
+        answer(&mut publisher, &format!("large/{number}"), 100_000).await?;
+    }
+    let mut clean = fleet.connect(0, &device, "clean").await?;
+    clean.subscribe_at("large/#", QoS::AtMostOnce).await?;
+    // Each has more than its socket holds while the other is read.
+    for client in [&mut persistent, &mut clean] {
+        for number in 0..MESSAGES {
+            unacknowledged(client).await.with_context(|| format!("message {number}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Receives a PUBLISH without acknowledging it.
+async fn unacknowledged(client: &mut Client) -> Result<Publish> {
+    match client.receive().await? {
+        Packet::Publish(publish) => Ok(publish),
+        other => bail!("expected PUBLISH, received {other:?}"),
+    }
+}
+
+/// Leaves 600 messages of 8 kB unacknowledged on broker node 0, and resumes the session on node `n`.
+async fn resume_in_flight(fleet: &Fleet, n: usize, qos: QoS) -> Result<()> {
+    let (name, device) = (format!("qos-{}", qos as u8), fleet.issue(&format!("device-{}", qos as u8)).await?);
+    let (mut client, _) = come(fleet, 0, &device, &name).await?;
+    client.subscribe_at(&name, qos).await?;
+    let (mut publisher, mut sent) = (fleet.connect(0, &device, "publisher").await?, Vec::new());
+    for batch in 0..6_u16 {
+        for number in batch * 100..(batch + 1) * 100 {
+            let Packet::Publish(publish) = retained(&name, &format!("{number:8000}"))? else {
+                bail!("no PUBLISH")
+            };
+            let packet_id = PacketId::new(number + 1);
+            publisher.send(&Packet::Publish(Publish { qos, retain: false, packet_id, ..publish })).await?;
+        }
+        for _ in 0..100 {
+            publisher.receive().await?;
+            sent.push(unacknowledged(&mut client).await?);
+        }
+        // A new connection, so that QoS 2 exchanges do not add up to the Receive Maximum.
+        publisher = fleet.connect(0, &device, "publisher").await?;
+    }
+    drop(client);
+    // The node reports the packet identifiers of QoS 1 messages when it notices the end of the connection.
+    until("the client is offline", LED_WITHIN, || async {
+        let request = v1::ShowSessionsRequest { client_id: name.clone(), ..Default::default() };
+        let shown = v1::sessions_client::SessionsClient::new(fleet.channel(0)?).show(request).await?;
+        Ok(shown.into_inner().sessions.first().filter(|session| session.node == 0).map(|_| ()))
+    })
+    .await?;
+    let (mut client, present) = come(fleet, n, &device, &name).await?;
+    ensure!(present, "the session is lost");
+    for first in sent {
+        let again = unacknowledged(&mut client).await?;
+        ensure!(
+            again.dup && again.packet_id == first.packet_id,
+            "{qos:?}: {:?} is not resent",
+            first.packet_id
+        );
+        ensure!(again.qos == qos && again.payload == first.payload, "{qos:?}: {:?} differs", first.packet_id);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_resumes_with_600_messages_in_flight() -> Result<()> {
+    let fleet = Fleet::start(plan(1, 2)).await?;
+    resume_in_flight(&fleet, 1, QoS::AtLeastOnce).await?;
+    resume_in_flight(&fleet, 1, QoS::ExactlyOnce).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_resumes_with_megabytes_of_subscriptions() -> Result<()> {
+    let fleet = Fleet::start(plan(1, 1)).await?;
+    let device = fleet.issue("device").await?;
+    let topics: Vec<_> =
+        (0..if long() { 1000 } else { 80 }).map(|number| format!("{number:060000}")).collect();
+    let (mut client, _) = come(&fleet, 0, &device, "many").await?;
+    for topic in &topics {
+        client.subscribe(topic).await?;
+    }
+    // A new process is sent all filters at the start of its stream.
+    fleet.upgrade_broker(0).await?;
+    let (mut client, present) = come(&fleet, 0, &device, "many").await?;
+    ensure!(present, "the session is lost");
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    for (number, topic) in topics.iter().enumerate() {
+        publisher.publish_acknowledged(topic, &number.to_string()).await?;
+        ensure!(next(&mut client).await? == number.to_string(), "subscription {number} is lost");
+    }
+    Ok(())
+}
+
+/// Returns the highest value of the replica's response bytes, and of its memory in KiB, while `work` runs.
+async fn peaks(fleet: &Fleet, work: impl Future<Output = Result<()>>) -> Result<(f64, u64)> {
+    let (mut work, mut responses, mut resident) = (std::pin::pin!(work), 0.0_f64, 0);
+    loop {
+        responses = responses.max(fleet.replica_metric(0, "revoq_control_messages_response_bytes").await?);
+        resident = resident.max(fleet.replica_process(0).resident_kib().await?);
+        if let Ok(done) = tokio::time::timeout(Duration::from_millis(20), &mut work).await {
+            return done.map(|()| (responses, resident));
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_find_room_or_are_refused() -> Result<()> {
-    let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", "33554432")];
-    let settings = vec![("sessions", "replicated")];
-    let plan = Plan { replicas: 1, brokers: 1, settings, broker_environment, ..Plan::default() };
-    let fleet = Fleet::start(plan).await?;
-    let (device, other) = (fleet.issue("device").await?, fleet.issue("other").await?);
-    let (mut kept, _) = come(&fleet, 0, &device, "kept").await?;
-    kept.subscribe("large").await?;
-    let mut publisher = fleet.connect(0, &other, "publisher").await?;
-    for (size, expected) in [
-        (TOO_LARGE, ReasonCode::ImplementationSpecificError),
-        (PAYLOAD, ReasonCode::Success),
-        (PAYLOAD + 1024 * 1024, ReasonCode::ImplementationSpecificError),
-        (1, ReasonCode::Success),
-    ] {
-        let reason = answer(&mut publisher, size).await?;
-        ensure!(reason == expected, "{size} bytes: {reason:?}");
+async fn reads_of_retained_pictures_share_one_budget() -> Result<()> {
+    const PICTURE: usize = 500_000;
+    // The budget is 20 MiB, of which one broker node may hold a quarter.
+    const SHARE: f64 = (5 * MIB) as f64;
+    let (clients, pictures) = if long() { (100, 40) } else { (20, 6) };
+    let replica_environment = vec![("REVOQ_CONTROL_LIMITS_MEMORY", "256MiB")];
+    let fleet = Fleet::start(Plan { replica_environment, ..plan(1, 1) }).await?;
+    let device = fleet.issue("device").await?;
+    let mut publisher = fleet.connect(0, &device, "camera").await?;
+    for number in 0..pictures {
+        retain(&mut publisher, &format!("pictures/{number:02}"), &"x".repeat(PICTURE)).await?;
     }
-    for size in [PAYLOAD, 1] {
-        let length = next(&mut kept).await?.len();
-        ensure!(length == size, "{length} bytes came in the place of {size}");
+    let mut viewers = Vec::new();
+    for number in 0..clients {
+        viewers.push(fleet.connect(0, &device, &format!("viewer-{number}")).await?);
+    }
+    let views = viewers.into_iter().map(|mut viewer| async move {
+        viewer.subscribe("pictures/#").await?;
+        for number in 0..pictures {
+            let picture = viewer.next_message().await?;
+            ensure!(
+                picture.topic.as_str() == format!("pictures/{number:02}") && picture.payload.len() == PICTURE
+            );
+        }
+        Ok(())
+    });
+    let (responses, resident) = peaks(&fleet, async { try_join_all(views).await.map(drop) }).await?;
+    println!("responses peaked at {responses} bytes, and the replica at {resident} KiB");
+    ensure!(responses <= SHARE && resident < 256 * 1024, "{responses} bytes of responses, {resident} KiB");
+    until("the budget is free", LED_WITHIN, || async {
+        Ok((fleet.replica_metric(0, "revoq_control_messages_response_bytes").await? == 0.0).then_some(()))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_of_the_previous_release_work_with_current_ones() -> Result<()> {
+    let Some(release) = Released::unpack(released::SECOND)? else { return Ok(()) };
+    let programs = vec![
+        (Host::Replica(0), release.path("revoq-control")),
+        (Host::Broker(1), release.path("revoq-broker")),
+    ];
+    let fleet = Fleet::start(Plan { programs, ..plan(1, 2) }).await?;
+    let device = fleet.issue("device").await?;
+    moves_a_session(&fleet, &device, "old-replica").await?;
+    fleet.upgrade_replica(0).await?;
+    moves_a_session(&fleet, &device, "new-replica").await?;
+    resume_in_flight(&fleet, 1, QoS::AtLeastOnce).await
+}
+
+/// Checks that the limit is still 1 MiB, and that a session moves from broker node 0 to 1 and back.
+async fn moves_a_session(fleet: &Fleet, device: &Device, name: &str) -> Result<()> {
+    let first = || async { Ok(come(fleet, 0, device, name).await.ok()) };
+    let (mut client, _) = until("the message log serves", LED_WITHIN, first).await?;
+    client.subscribe(name).await?;
+    let mut publisher = fleet.connect(0, device, "publisher").await?;
+    let reason = answer(&mut publisher, name, 5 * MIB).await?;
+    ensure!(reason == ReasonCode::ImplementationSpecificError, "{name}: {reason:?}");
+    ensure!(answer(&mut publisher, name, MIB).await? == ReasonCode::Success, "{name}");
+    ensure!(unacknowledged(&mut client).await?.payload.len() == MIB, "{name}");
+    for n in [1, 0] {
+        let resume = || async { Ok(come(fleet, n, device, name).await.ok()) };
+        let (mut client, present) = until("the session resumes", LED_WITHIN, resume).await?;
+        ensure!(present && unacknowledged(&mut client).await?.payload.len() == MIB, "{name} on node {n}");
     }
     Ok(())
 }

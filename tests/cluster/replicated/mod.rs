@@ -5,9 +5,12 @@ mod credentials;
 mod failover;
 mod flood;
 mod large;
+mod outage;
 mod partition;
+mod quotas;
 mod rolling;
 mod shared;
+mod statistics;
 
 use std::time::Duration;
 

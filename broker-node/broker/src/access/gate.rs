@@ -35,10 +35,12 @@ pub(crate) enum Shut {
     TopicMap = 11,
     /// An administrator wants the client on another node.
     Moved = 12,
+    /// The message log was replaced by one that does not have the current state of the client's session.
+    LogReplaced = 13,
 }
 
 impl Shut {
-    pub(crate) const ALL: [Shut; 12] = [
+    pub(crate) const ALL: [Shut; 13] = [
         Shut::Denied,
         Shut::Expired,
         Shut::CertificateRequired,
@@ -51,6 +53,7 @@ impl Shut {
         Shut::Policy,
         Shut::TopicMap,
         Shut::Moved,
+        Shut::LogReplaced,
     ];
 
     /// Its place in [`Shut::ALL`].
@@ -65,7 +68,7 @@ impl Shut {
             Shut::Expired | Shut::CertificateRequired | Shut::CredentialRequired | Shut::Policy => {
                 ReasonCode::NotAuthorized
             }
-            Shut::Lapsed | Shut::Moved => ReasonCode::UseAnotherServer,
+            Shut::Lapsed | Shut::Moved | Shut::LogReplaced => ReasonCode::UseAnotherServer,
             Shut::TakenOver => ReasonCode::SessionTakenOver,
             Shut::TooSlow => ReasonCode::QuotaExceeded,
             Shut::Draining => ReasonCode::ServerShuttingDown,
@@ -99,6 +102,7 @@ impl Shut {
             Shut::Policy => "policy",
             Shut::TopicMap => "topic_map",
             Shut::Moved => "moved",
+            Shut::LogReplaced => "log_replaced",
         }
     }
 }

@@ -11,10 +11,13 @@ use revoq_session::{PublishToken, StreamId};
 use super::Connection;
 use super::run::Progress;
 use crate::clock::{self, Now};
+use crate::messages::shard::Acknowledgement;
 
 /// A result to pass to the session.
 pub(super) enum Answer {
     Published(PublishToken, ReasonCode),
+    /// The outcome of a PUBLISH that went to the message log.
+    Logged(Option<PublishToken>, Acknowledgement),
     /// Includes the filters to roll back because the message log rejected them.
     Subscribed(StreamId, PacketId, Vec<ReasonCode>, Vec<TopicFilter>),
     Unsubscribed(StreamId, PacketId, Vec<ReasonCode>),
@@ -68,6 +71,7 @@ impl Connection {
         let tick = clock::tick(now);
         match answer {
             Answer::Published(token, reason) => self.session.handle_published(tick, token, reason),
+            Answer::Logged(token, acknowledgement) => self.acknowledge(now, token, acknowledgement),
             Answer::Subscribed(stream, packet_id, reasons, refused) => {
                 if let Some(attached) = self.attached.as_mut().filter(|_| !refused.is_empty()) {
                     attached.subscriptions.remove(&refused);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, ready};
 use revoq_mqtt::{PacketId, ReasonCode, TopicFilter};
 use revoq_routing::stable_hash;
 use revoq_session::{Delivery, Message, Output, Progress, PublishToken, StreamId};
@@ -15,8 +15,10 @@ use tokio::sync::oneshot;
 
 use super::answers::{Answer, Delayed};
 use super::{Attached, Connection};
+use crate::access::Shut;
 use crate::clock::{self, Now};
-use crate::messages::shard::{Held, Logged, Outflow, RetainedPage, Verdict};
+use crate::messages::figures::Figures;
+use crate::messages::shard::{Acknowledgement, Held, Logged, Outflow, RetainedPage, Verdict};
 use crate::messages::{Publisher, Subscriptions, position_of};
 
 /// How often delivery progress is reported to the log, in milliseconds. Unreported messages are redelivered
@@ -162,15 +164,57 @@ impl Connection {
                 return any;
             };
             any = true;
-            let Some(token) = token else { continue };
             match verdict {
-                Verdict::Now(Some(reason)) => self.answer(now, Answer::Published(token, reason), None),
-                Verdict::Now(None) => {}
-                Verdict::Later(reason) => {
-                    let answer = reason.map(move |reason| Some(Answer::Published(token, reason?)));
+                Verdict::Now(accepted @ Acknowledgement::Accepted(_)) => {
+                    self.acknowledge(now, token, accepted)
+                }
+                // It may end the connection, so the acknowledgements of earlier messages go first.
+                Verdict::Now(other) => {
+                    self.answers.push(Delayed::logged(ready(Some(Answer::Logged(token, other))).boxed()));
+                }
+                Verdict::Later(later) => {
+                    let answer =
+                        later.map(move |acknowledgement| Some(Answer::Logged(token, acknowledgement)));
                     self.answers.push(Delayed::logged(answer.boxed()));
                 }
             }
+        }
+    }
+
+    /// Responds to a PUBLISH, which has no token at QoS 0.
+    pub(super) fn acknowledge(
+        &mut self,
+        now: Now,
+        token: Option<PublishToken>,
+        acknowledgement: Acknowledgement,
+    ) {
+        let Some(entry) = self.attached.as_ref().map(|attached| attached.registered.entry()) else { return };
+        let reason = match acknowledgement {
+            Acknowledgement::Accepted(reason) => reason,
+            Acknowledgement::TakenOver => return,
+            Acknowledgement::Void => return self.server.shut(entry, Shut::LogReplaced),
+            Acknowledgement::Refused(reason, cause) => {
+                let limits = &self.server.metrics.limits;
+                let is_full = reason == ReasonCode::QuotaExceeded;
+                let refusals = if is_full { &limits.log_quota } else { &limits.log_message_size };
+                refusals.inc();
+                if token.is_none() || !entry.version.is_v5() {
+                    // The client cannot be told why, so the operator is.
+                    let device =
+                        entry.principal.device.clone().map(|name| (entry.principal.tenant.clone(), name));
+                    self.tell(entry.address, Some(&entry.client_id), cause, device);
+                    if token.is_some() {
+                        // In MQTT 3, any acknowledgement means success. Unlike a cut, this still sends the
+                        // acknowledgements of earlier messages.
+                        self.session.handle_eof(clock::tick(now));
+                    }
+                    return;
+                }
+                reason
+            }
+        };
+        if let Some(token) = token {
+            self.session.handle_published(clock::tick(now), token, reason);
         }
     }
 
@@ -190,6 +234,22 @@ impl Connection {
             log.room = None;
         }
         is_over
+    }
+
+    /// Returns whether the session has room for messages from the log that have been waiting for it. Writing makes
+    /// room, and nothing else wakes the task if the client sends no acknowledgement.
+    pub(super) fn wants_logged(&mut self) -> bool {
+        let (Some(log), Some(Attached { subscriptions, .. })) = (&self.log, &self.attached) else {
+            return false;
+        };
+        let Some(held) = &subscriptions.held else { return false };
+        let may_read = log.retained.is_none()
+            && log.fetched.is_none()
+            && subscriptions.reads_log()
+            && !self.owes_suback();
+        let mut flows = |stream| self.session.wants_stream_deliveries(stream);
+        held.follower().and_then(|follower| follower.next_stream()).is_some_and(&mut flows)
+            || (may_read && subscriptions.next_logged(flows).is_some())
     }
 
     /// Passes stored messages to the session as it accepts them, and reads another page when they run out.
@@ -280,6 +340,7 @@ impl Connection {
     /// Collects delivery progress, and reports it to the log when a report is due.
     pub(super) fn note_progress(&mut self, now: Now) {
         let Progress { finished, completed } = self.session.take_progress();
+        self.count_delivered(finished.len() as u64);
         let has_dropped = self.held().and_then(Held::follower).is_some_and(|follower| follower.has_dropped());
         let Some(log) = &mut self.log else { return };
         log.in_hand = log.in_hand.saturating_sub(finished.len());
@@ -291,6 +352,14 @@ impl Connection {
         }
         if log.report_at.is_some_and(|at| at <= now.boot) {
             self.report();
+        }
+    }
+
+    /// Counts stored messages when they are finished. Until then, a later connection may read them again.
+    fn count_delivered(&self, messages: u64) {
+        if let Some(attached) = self.attached.as_ref().filter(|_| messages > 0) {
+            self.server.metrics.delivered.inc_by(messages);
+            Figures::add(&attached.subscriptions.space().figures.sent, messages);
         }
     }
 

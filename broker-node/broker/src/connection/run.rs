@@ -189,8 +189,11 @@ impl Connection {
         })
     }
 
-    /// Returns whether there is now room for pending retained messages.
+    /// Returns whether there is now room for pending retained or stored messages.
     pub(super) fn wants_retained(&mut self) -> bool {
+        if self.wants_logged() {
+            return true;
+        }
         let Some(attached) = self.attached.as_ref().filter(|_| !self.owes_suback()) else { return false };
         attached.subscriptions.awaits_retained(|stream| self.session.wants_stream_deliveries(stream))
     }

@@ -1,22 +1,28 @@
 //! `$SYS` statistics for clients, published under the topics that mosquitto uses.
 //!
-//! A tenant sees statistics only for its own clients on this node. Tenants share nodes, so a total would
-//! reveal the activity of the others. Node-wide statistics are available to the operator in `/metrics`.
+//! A tenant sees statistics only for its own clients on this node, and for its own data in the message log.
+//! Tenants share nodes, so a total would reveal the activity of the others. Node-wide statistics are
+//! available to the operator in `/metrics`.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use revoq_mqtt::{Publish, PublishProperties, QoS, Topic};
+use revoq_proto::v1::statistics_reply::Counts;
 use revoq_session::Message;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::shard::Shard;
 use super::{Router, Space};
 use crate::clock;
 
 /// The topic prefix for statistics.
 pub(crate) const SYS: &[u8] = b"$SYS/";
+/// The maximum number of tenants per request to the message log.
+const TENANTS_AT_ONCE: usize = 1000;
 
 /// Statistics for one tenant's clients on this node, since the node started.
 #[derive(Debug, Default)]
@@ -38,34 +44,52 @@ impl Figures {
 }
 
 /// Publishes statistics every `interval`, for each tenant that has had a client on this node.
-pub(crate) async fn run(router: Arc<Router>, interval: Duration) {
+pub(crate) async fn run(router: Arc<Router>, shard: Arc<Shard>, interval: Duration) {
     let start = Instant::now();
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // The last counts remain while the message log is unavailable.
+    let mut stored = HashMap::new();
     loop {
         ticks.tick().await;
-        for space in router.spaces() {
-            tell(&space, start.elapsed());
-            // There may be many tenants.
-            tokio::task::yield_now().await;
+        for tenants in router.tenants().chunks(TENANTS_AT_ONCE) {
+            if shard.is_used() {
+                stored.extend(tenants.iter().cloned().zip(shard.statistics(tenants).await));
+            } else {
+                stored.clear();
+            }
+            for tenant in tenants {
+                tell(&router.space(tenant), start.elapsed(), stored.get(tenant));
+                // There may be many tenants.
+                tokio::task::yield_now().await;
+            }
         }
     }
 }
 
 /// Publishes each statistic as a retained message, so a new subscriber gets the latest value immediately.
-fn tell(space: &Space, uptime: Duration) {
-    let figures = &space.figures;
+fn tell(space: &Space, uptime: Duration, stored: Option<&Counts>) {
+    let (figures, log) = (&space.figures, stored.copied().unwrap_or_default());
     let count = |figure: &AtomicU64| figure.load(Ordering::Relaxed).to_string();
-    for (name, value) in [
+    let retained = space.retained.len().0 as u64 + log.retained_messages;
+    let always = [
         ("version", format!("revoq version {}", env!("CARGO_PKG_VERSION"))),
         ("uptime", format!("{} seconds", uptime.as_secs())),
         ("clients/connected", count(&figures.clients)),
         ("publish/messages/received", count(&figures.received)),
         ("publish/messages/sent", count(&figures.sent)),
         ("publish/messages/dropped", count(&figures.dropped)),
-        ("subscriptions/count", space.subscriptions().to_string()),
-        ("retained messages/count", space.retained.len().0.to_string()),
-    ] {
+        ("subscriptions/count", (space.subscriptions() as u64 + log.offline_subscriptions).to_string()),
+        ("retained messages/count", retained.to_string()),
+    ];
+    let of_log = stored.into_iter().flat_map(|log| {
+        [
+            ("clients/disconnected", log.offline_sessions.to_string()),
+            ("store/messages/count", (log.queued_messages + log.retained_messages).to_string()),
+            ("store/messages/bytes", log.bytes.to_string()),
+        ]
+    });
+    for (name, value) in always.into_iter().chain(of_log) {
         let topic: Topic = format!("$SYS/broker/{name}").parse().expect("names are fixed, and legal");
         space.announce(&Arc::new(message(topic, value)));
     }

@@ -60,9 +60,9 @@ impl Router {
         self.delivering.queued.load(Ordering::Relaxed)
     }
 
-    /// Returns the space of every tenant that has had a client.
-    pub(crate) fn spaces(&self) -> Vec<Arc<Space>> {
-        self.spaces.read().values().cloned().collect()
+    /// Returns every tenant that has had a client.
+    pub(crate) fn tenants(&self) -> Vec<TenantName> {
+        self.spaces.read().keys().cloned().collect()
     }
 
     /// Returns the number of retained messages across all tenants, and their size in bytes.

@@ -1,7 +1,7 @@
 //! `revoqctl retained`: what clients get as soon as they subscribe.
 use clap::{Args, Subcommand};
-use revoq_proto::v1;
 use revoq_proto::v1::retained_client::RetainedClient;
+use revoq_proto::{GRPC_PAGE_MAX, v1};
 
 use crate::api::Api;
 use crate::app::App;
@@ -80,7 +80,9 @@ async fn list(app: &mut App<'_>, arguments: ListArgs) -> Result<(), Error> {
     loop {
         let left = (limit - list.items.len()).min(PAGE_SIZE_MAX);
         request.page_size = u32::try_from(left).expect("at most a thousand");
-        let call = |channel, request| async move { RetainedClient::new(channel).list(request).await };
+        let call = |channel, request| async move {
+            RetainedClient::new(channel).max_decoding_message_size(GRPC_PAGE_MAX).list(request).await
+        };
         let answer = api.read(request.clone(), call).await?;
         let message = |message| RetainedMessage::new(tenant.clone(), message, answer.time_ms);
         list.items.extend(answer.messages.into_iter().take(left).map(message));

@@ -11,11 +11,11 @@ use crate::access::{Action, Caller, Permit, Reach};
 use crate::blocking::off_the_workers;
 use crate::error::Error;
 
-/// Messages that are read at a time: their bytes are known afterwards.
+/// The maximum number of messages per read. The query also limits their bytes.
 const AT_ONCE: usize = 64;
 /// Reads for one answer, so that a filter that matches little gives an answer too.
 const READS: usize = 256;
-/// Bytes after which a page ends. Its last message may have a third as many.
+/// A page ends with the message that brings it to this size.
 const PAGE_BYTES: usize = 2 * 1024 * 1024;
 /// Messages that one call deletes, ...
 const DELETED_MAX: usize = 10_000;

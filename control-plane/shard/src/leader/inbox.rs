@@ -10,6 +10,8 @@ use crate::{Command, Outcome};
 
 /// The maximum number of entries in flight.
 const FLYING_MAX: usize = 4;
+/// No further entry is submitted while this many bytes are in flight.
+const FLYING_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum number of commands per entry. Each may fire a will, which also needs a position.
 const COMMANDS_MAX: u64 = 1000;
 /// The maximum size of an entry in bytes, unless a single frame is larger.
@@ -27,8 +29,8 @@ pub(super) struct Inbox {
     waiting: VecDeque<Waiting>,
     commands: u64,
     bytes: usize,
-    /// The number of submitted entries whose outcome is not yet known.
-    flying: usize,
+    /// The sizes of the submitted entries whose outcome is not yet known, in order.
+    flying: VecDeque<usize>,
     /// The earliest time at which an entry below the size thresholds may be submitted.
     next_at: Moment,
     /// The leader's own unapplied commands, by sequence number. Some take several steps.
@@ -52,7 +54,7 @@ impl Inbox {
             waiting: VecDeque::new(),
             commands: 0,
             bytes: 0,
-            flying: 0,
+            flying: VecDeque::new(),
             next_at: Moment::ZERO,
             own: BTreeMap::new(),
             last_own: term << 32,
@@ -99,7 +101,7 @@ impl Inbox {
 
     /// Records that an in-flight entry has completed.
     pub(super) fn landed(&mut self) {
-        self.flying = self.flying.saturating_sub(1);
+        self.flying.pop_front();
     }
 
     /// The total size of the queued commands, in bytes.
@@ -115,13 +117,15 @@ impl Inbox {
     /// When the next entry is due regardless of its size. `None` if no commands are queued, or if an entry is
     /// in flight.
     pub(super) fn next_timeout(&self) -> Option<Moment> {
-        (self.flying == 0 && !self.waiting.is_empty()).then_some(self.next_at)
+        (self.flying.is_empty() && !self.waiting.is_empty()).then_some(self.next_at)
     }
 
     pub(super) fn next_entry(&mut self, now: Moment, time: u64, limits: Limits) -> Option<Vec<u8>> {
         let is_full_enough = self.commands >= FULL_ENOUGH || self.bytes >= FULL_ENOUGH_BYTES;
-        let has_time = self.flying > 0 || now < self.next_at;
-        if self.waiting.is_empty() || self.flying >= FLYING_MAX || (has_time && !is_full_enough) {
+        let has_time = !self.flying.is_empty() || now < self.next_at;
+        let is_saturated =
+            self.flying.len() >= FLYING_MAX || self.flying.iter().sum::<usize>() >= FLYING_BYTES_MAX;
+        if self.waiting.is_empty() || is_saturated || (has_time && !is_full_enough) {
             return None;
         }
         self.next_at = now + GAP;
@@ -138,7 +142,7 @@ impl Inbox {
             packed.extend(self.waiting.pop_front());
         }
         (self.commands, self.bytes) = (self.commands - commands, self.bytes - bytes);
-        self.flying += 1;
+        self.flying.push_back(bytes);
         let batches = packed.iter().map(|Waiting { from, first, commands, .. }| Batch {
             from: *from,
             first: *first,
@@ -155,6 +159,16 @@ mod tests {
     const LIMITS: Limits =
         Limits { queue_messages: 1, queue_bytes: 1, retained_messages: 1, retained_bytes: 1, sessions: 1 };
     const FROM: Process = Process { node: 1, incarnation: [1; 16] };
+
+    #[test]
+    fn entries_in_flight_are_limited_in_bytes() {
+        let mut inbox = Inbox::new(1);
+        (1..=2).for_each(|first| inbox.push(FROM, first, 1, &vec![0; FLYING_BYTES_MAX]));
+        assert!(inbox.next_entry(GAP, 0, LIMITS).is_some());
+        assert!(inbox.next_entry(GAP, 0, LIMITS).is_none());
+        inbox.landed();
+        assert!(inbox.next_entry(GAP, 0, LIMITS).is_some());
+    }
 
     #[test]
     fn while_little_comes_entries_are_apart() {

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use revoq_rows::{ReadError, Reader, decode_row};
+use revoq_rows::{ReadError, Reader, Rows, decode_row};
 
 use super::{each_below, row};
 use crate::Position;
 use crate::keys;
 use crate::records::{MessageRow, ProgressRow, SubscriptionRow};
+
+/// The size in bytes at which [`scan_page`] stops.
+const SCAN_BYTES: usize = 1024 * 1024;
 
 /// A page of queued messages for a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,6 +101,33 @@ pub(super) fn queue(
     let from = keys::queued(tenant, filter, Position(after.0.saturating_add(1)));
     let rows = reader.scan(&from, &keys::queued(tenant, filter, Position(u64::MAX)), limit)?;
     rows.iter().map(|(key, _)| keys::last_number(key)).collect()
+}
+
+/// Like [`Reader::scan`], for rows that may be large: stops after the row that brings the result to
+/// [`SCAN_BYTES`].
+pub(super) fn scan_page(
+    reader: &dyn Reader,
+    from: &[u8],
+    to: &[u8],
+    limit: usize,
+) -> Result<Rows, ReadError> {
+    const AT_ONCE: usize = 8;
+    let (mut from, mut rows, mut bytes) = (from.to_vec(), Rows::new(), 0);
+    loop {
+        let found = reader.scan(&from, to, AT_ONCE)?;
+        let is_last = found.len() < AT_ONCE;
+        for (key, row) in found {
+            if rows.len() == limit || bytes >= SCAN_BYTES {
+                return Ok(rows);
+            }
+            bytes += key.len() + row.len();
+            rows.push((key, row));
+        }
+        match rows.last() {
+            Some((key, _)) if !is_last => from = [&key[..], &[0]].concat(),
+            _ => return Ok(rows),
+        }
+    }
 }
 
 type Merged = BTreeMap<Position, Vec<Position>>;

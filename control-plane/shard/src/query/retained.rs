@@ -11,6 +11,8 @@ use crate::records::RetainedRow;
 
 /// A page ends early after scanning this many rows for each message that it may hold.
 const LOOK_FACTOR: usize = 16;
+/// A page ends with the message that brings it to this size, in bytes.
+const PAGE_BYTES: usize = 512 * 1024;
 
 /// The retained message of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,8 +56,11 @@ pub(super) fn received(message: &[u8]) -> u64 {
     time.map_or(0, |time| u64::from_be_bytes(*time))
 }
 
-/// Returns up to `limit` retained messages that match a filter, starting after the topic `after`. Also
-/// returns the topic after which the next page starts, or `None` if this is the last page.
+/// Returns up to `limit` retained messages that match a filter, starting after the topic `after`. The page is
+/// also limited in bytes, and may be empty. Also returns the topic after which the next page starts, or `None`
+/// if this is the last page.
+///
+/// `apply` depends on the result for a `limit` of 1, which therefore must not change.
 ///
 /// # Errors
 /// Fails if a row cannot be read.
@@ -72,29 +77,23 @@ pub fn retained(
     if let Some(after) = after {
         from = from.max([&keys::retained(tenant, after.as_bytes())[..], &[0]].concat());
     }
-    let (mut found, mut last) = (Vec::new(), None);
-    for _ in 0..LOOK_FACTOR {
-        let rows = if from < to { reader.scan(&from, &to, limit)? } else { Vec::new() };
-        let is_last = rows.len() < limit;
-        for (key, bytes) in rows {
-            if key < from {
-                continue;
-            }
-            let topic = topic(&key[skip..])?;
-            if matches(filter, &topic) {
-                let RetainedRow { position, message, .. } = decode_row(&key, &bytes)?;
-                found.push(Retained { position, topic: topic.clone(), message: message.to_vec() });
-                from = [&key[..], &[0]].concat();
-            } else {
-                from = [&key[..skip], &next(filter, &key[skip..])].concat();
-            }
-            last = Some(topic);
-            if found.len() == limit {
-                return Ok((found, last));
-            }
+    let (mut found, mut bytes, mut last) = (Vec::new(), 0, None);
+    for _ in 0..limit.saturating_mul(LOOK_FACTOR) {
+        // One row at a time, because each may hold megabytes.
+        let row = if from < to { reader.scan(&from, &to, 1)?.pop() } else { None };
+        let Some((key, row)) = row else { return Ok((found, None)) };
+        let topic = topic(&key[skip..])?;
+        if matches(filter, &topic) {
+            let RetainedRow { position, message, .. } = decode_row(&key, &row)?;
+            bytes += message.len();
+            found.push(Retained { position, topic: topic.clone(), message: message.to_vec() });
+            from = [&key[..], &[0]].concat();
+        } else {
+            from = [&key[..skip], &next(filter, &key[skip..])].concat();
         }
-        if is_last {
-            return Ok((found, None));
+        last = Some(topic);
+        if found.len() == limit || bytes >= PAGE_BYTES {
+            break;
         }
     }
     Ok((found, last))

@@ -2,6 +2,7 @@
 
 use revoq_rows::{ReadError, Reader, prefix};
 
+use super::pages::scan_page;
 use super::{each_below, row};
 use crate::keys;
 use crate::records::{FilterRow, ProgressRow, SpokenRow};
@@ -46,7 +47,7 @@ pub struct Unspoken {
     pub since: u64,
 }
 
-/// Returns the first `limit` wills that no broker node has confirmed publishing.
+/// Returns the first wills that no broker node has confirmed publishing: at most `limit`, and about 1 MiB.
 ///
 /// # Errors
 /// Fails if a row cannot be read.
@@ -57,7 +58,7 @@ pub fn unspoken(reader: &dyn Reader, limit: usize) -> Result<Vec<Unspoken>, Read
         let (tenant, message) = (tenant.to_owned(), message.to_vec());
         Ok(Unspoken { tenant, position: keys::last_number(key)?, message, since })
     };
-    reader.scan(&from, &to, limit)?.iter().map(unspoken).collect()
+    scan_page(reader, &from, &to, limit)?.iter().map(unspoken).collect()
 }
 
 /// Whether [`crate::Command::Tick`] has work to do at `time`, in ms.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use revoq_message::{Epoch, Message};
 use revoq_rows::{ReadError, Reader, decode_row};
 
+use super::pages::scan_page;
 use crate::records::{Author, PendingWillRow};
 use crate::{Position, WILLS_MAX, keys};
 
@@ -22,14 +23,14 @@ pub struct PendingWill {
     pub message: Arc<Message>,
 }
 
-/// Returns the first [`WILLS_MAX`] pending wills after a position, in order. Wills that fire later have
-/// higher positions.
+/// Returns the first pending wills after a position, in order: at most [`WILLS_MAX`], and about 1 MiB. Wills
+/// that fire later have higher positions.
 ///
 /// # Errors
 /// Fails if a row cannot be read.
 pub fn pending_wills(reader: &dyn Reader, after: Position) -> Result<Vec<PendingWill>, ReadError> {
     let from = keys::pending_will(Position(after.0.saturating_add(1)));
-    let rows = reader.scan(&from, &keys::pending_will(Position(u64::MAX)), WILLS_MAX)?;
+    let rows = scan_page(reader, &from, &keys::pending_will(Position(u64::MAX)), WILLS_MAX)?;
     let pending = |(key, row): (Vec<u8>, Vec<u8>)| {
         let PendingWillRow { tenant, author, message } = decode_row(&key, &row)?;
         let message = Message::decode(&mut Bytes::from(message), Epoch(0));

@@ -46,7 +46,11 @@ async fn a_tenant_is_told_its_own_figures() {
     for figure in [&other.figures.clients, &other.figures.received, &other.figures.sent] {
         figure.store(1_000, Ordering::Relaxed);
     }
-    let task = tokio::spawn(figures::run(bench.node.router.clone(), Duration::from_millis(20)));
+    let task = tokio::spawn(figures::run(
+        bench.node.router.clone(),
+        bench.node.shard.clone(),
+        Duration::from_millis(20),
+    ));
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     assert_eq!(two.subscribe("t").await, 1);
     assert_eq!(two.subscribe("$share/g/t").await, 1);
@@ -73,7 +77,11 @@ async fn a_tenant_is_told_its_own_figures() {
 async fn who_subscribes_between_two_publications_is_told_the_last_figures() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     let mut one = bench.tcp("one").await;
-    let task = tokio::spawn(figures::run(bench.node.router.clone(), Duration::from_secs(3600)));
+    let task = tokio::spawn(figures::run(
+        bench.node.router.clone(),
+        bench.node.shard.clone(),
+        Duration::from_secs(3600),
+    ));
     bench.until("the first figures", |node| node.router.retained().0 == 8).await;
     for (filter, figure, value) in
         [("$SYS/broker/clients/+", "clients/connected", "1"), ("$SYS/+/uptime", "uptime", "0 seconds")]

@@ -18,7 +18,8 @@ use revoq_proto::client::{ControlChannel, Options, Tls};
 use revoq_proto::v1::messages_server::{Messages, MessagesServer};
 use revoq_proto::v1::{
     MessagesFrame, PageReply, PageRequest, PagesReply, PagesRequest, ResumeReply, ResumeRequest,
-    RetainedReply, RetainedRequest, StoredMessage, resume_reply, retained_reply,
+    RetainedReply, RetainedRequest, StatisticsReply, StatisticsRequest, StoredMessage, resume_reply,
+    retained_reply,
 };
 use revoq_rows::MemoryStore;
 use revoq_shard::leader::{Desk, Output};
@@ -310,8 +311,12 @@ impl Messages for Replica {
             received: resumed.received.into_iter().map(Into::into).collect(),
             exchanges: resumed.exchanges.into_iter().map(exchange).collect::<Result<_, Status>>()?,
             floor: resumed.floor.0,
-            streams_opened: 0,
+            ..ResumeReply::default()
         }))
+    }
+
+    async fn statistics(&self, _: Request<StatisticsRequest>) -> Result<Response<StatisticsReply>, Status> {
+        Err(Status::unimplemented("as in release 0.2.0"))
     }
 
     async fn pages(&self, request: Request<PagesRequest>) -> Result<Response<PagesReply>, Status> {

@@ -112,6 +112,12 @@ impl Mesh {
         Position(self.retained.load(Ordering::SeqCst))
     }
 
+    /// Lowers [`Mesh::last_retained`] from `noted`, which was a position in a log that has been replaced.
+    pub(crate) fn rewind_retained(&self, noted: Position, to: Position) {
+        // If it has changed meanwhile, the caller checks it again with the next lease.
+        let _ = self.retained.compare_exchange(noted.0, to.0, Ordering::SeqCst, Ordering::SeqCst);
+    }
+
     /// Whether the log's announcement is complete.
     #[cfg(test)]
     pub(crate) fn is_kept_known(&self) -> bool {

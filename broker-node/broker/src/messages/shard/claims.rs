@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::reading::{Resumed, Subscribed};
-use super::{Follower, Logged, Shard, Then, Waiter};
+use super::{Follower, Generation, Logged, Shard, Then, Waiter};
 use crate::access::{Entry, Shut};
 
 /// A client without a persistent session waits for its claim for the lease duration divided by this.
@@ -74,6 +74,8 @@ pub(crate) enum NotHeld {
 pub(crate) struct Held {
     shard: Arc<Shard>,
     entry: Arc<Entry>,
+    /// The generation in which the claim was made. `None` if the client was accepted without one.
+    generation: Option<Generation>,
     /// The session number, which is the log position at which the session started.
     pub(super) number: Position,
     pub(super) claim: Position,
@@ -118,10 +120,12 @@ impl Shard {
                 let _ = until_open.await;
             }
             // A late claim would cut whichever connection holds the client id by then.
-            if !tell.is_closed()
-                && let Ok(logged) = shard.submit_claim(&claimant, &wish, until).await
-            {
-                let _ = tell.send(Held::new(shard, claimant, wish.expiry_s, logged));
+            if tell.is_closed() {
+                return;
+            }
+            let (generation, logged) = shard.submit_claim(&claimant, &wish, until);
+            if let Ok(logged) = logged.await {
+                let _ = tell.send(Held::new(shard, claimant, wish.expiry_s, (generation, logged)));
             }
         });
         match timeout(patience, &mut told).await {
@@ -157,7 +161,7 @@ impl Shard {
         entry: &Arc<Entry>,
         wish: &Wish,
         until: Option<Instant>,
-    ) -> oneshot::Receiver<Logged> {
+    ) -> (Generation, oneshot::Receiver<Logged>) {
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let will = wish.will.as_ref().map(|(will, delay_s)| (self.epoch.encode(will), *delay_s));
         let will = will.as_ref().map(|(message, delay_s)| Will { message, delay_s: *delay_s });
@@ -173,8 +177,7 @@ impl Shard {
             until: left.and_then(|left| self.talk.lock().time_after(left)),
         });
         let (tell, told) = oneshot::channel();
-        self.submit(&command, Some(Waiter { tell, then: Then::Hold(entry.clone()) }));
-        told
+        (self.submit(None, &command, Some(Waiter { tell, then: Then::Hold(entry.clone()) })), told)
     }
 }
 
@@ -191,11 +194,17 @@ fn exchange((packet_id, position): (PacketId, u64), is_at_least_once: bool) -> E
 }
 
 impl Held {
-    fn new(shard: Arc<Shard>, entry: Arc<Entry>, asked_s: u32, logged: Logged) -> Result<Held, NotHeld> {
+    fn new(
+        shard: Arc<Shard>,
+        entry: Arc<Entry>,
+        asked_s: u32,
+        (generation, logged): (Generation, Logged),
+    ) -> Result<Held, NotHeld> {
         let (number, claim, is_present) = match logged.outcome {
             Outcome::Claimed { session, claim, is_present } => (session, claim, is_present),
             Outcome::JudgeAgain => return Err(NotHeld::JudgeAgain),
             Outcome::Full => return Err(NotHeld::Full),
+            Outcome::TakenOver if logged == Logged::VOID => return Err(NotHeld::NoAnswer),
             Outcome::TakenOver => return Err(NotHeld::Busy),
             _ => return Err(NotHeld::Refused),
         };
@@ -206,6 +215,7 @@ impl Held {
         Ok(Held {
             shard,
             entry,
+            generation: Some(generation),
             number,
             claim,
             since: logged.position,
@@ -238,6 +248,7 @@ impl Held {
         Held {
             shard,
             entry,
+            generation: None,
             number: Position::START,
             claim: Position::START,
             since: Position::START,
@@ -277,6 +288,16 @@ impl Held {
         Session { tenant: self.tenant(), number: self.number, claim: self.claim }
     }
 
+    /// Submits a command, unless the log that granted the claim has been replaced.
+    fn command(&self, command: &Command<'_>) -> oneshot::Receiver<Logged> {
+        self.shard.command_in(self.generation, command)
+    }
+
+    /// Like [`Held::command`], without waiting for the response.
+    fn tell(&self, command: &Command<'_>) {
+        self.shard.submit(self.generation, command, None);
+    }
+
     /// Starts message delivery once the client is accepted. Returns the resumed session, if there is one.
     pub(crate) async fn begin(&mut self) -> Result<Option<Continued>, NotHeld> {
         let resumed = if self.is_present { Some(self.read().await?) } else { None };
@@ -313,7 +334,7 @@ impl Held {
         let packet_id = packet_id.filter(|_| session.is_some()).map_or(0, PacketId::get);
         let groups = groups.to_vec();
         let publish = Publish { tenant: self.tenant(), session, packet_id, message: &message, groups };
-        self.shard.command(&Command::Publish(publish))
+        self.command(&Command::Publish(publish))
     }
 
     /// Adds a subscription. Returns `None` if the log does not store the session.
@@ -330,7 +351,7 @@ impl Held {
         let command = Subscribe { session: self.session(), filter: filter.as_str(), terms: &bytes, group };
         let (tell, told) = oneshot::channel();
         let then = Then::Join(follower.clone(), filter.clone());
-        self.shard.submit(&Command::Subscribe(command), Some(Waiter { tell, then }));
+        self.shard.submit(self.generation, &Command::Subscribe(command), Some(Waiter { tell, then }));
         Some(told)
     }
 
@@ -338,7 +359,7 @@ impl Held {
     pub(crate) fn unsubscribe(&self, filter: &TopicFilter) -> Option<oneshot::Receiver<Logged>> {
         self.shard.part(self.follower.as_ref()?, filter);
         let (session, filter) = (self.session(), filter.as_str());
-        Some(self.shard.command(&Command::Unsubscribe { session, filter }))
+        Some(self.command(&Command::Unsubscribe { session, filter }))
     }
 
     /// Queues retained messages that were read for `filter` for the session, and records that reading
@@ -363,7 +384,7 @@ impl Held {
                 now.iter().map(|(position, topic)| Stands { position: *position, topic: topic.as_str() });
             let (session, next) = (self.session(), next.map(Topic::as_str));
             let fetch = Fetch { session, filter: filter.as_str(), messages: stands.collect(), next };
-            last = Some(self.shard.command(&Command::Fetch(fetch)));
+            last = Some(self.command(&Command::Fetch(fetch)));
             rest = later;
         }
         let (last, is_any) = (last?, !messages.is_empty());
@@ -378,21 +399,21 @@ impl Held {
     /// Records the packet identifiers of QoS 2 messages that are about to be sent.
     pub(crate) fn send(&self, exchanges: &[(PacketId, u64)]) -> oneshot::Receiver<Logged> {
         let exchanges = exchanges.iter().map(|sent| exchange(*sent, false)).collect();
-        self.shard.command(&Command::Sent { session: self.session(), exchanges })
+        self.command(&Command::Sent { session: self.session(), exchanges })
     }
 
     /// Records the QoS 1 messages that are still unacknowledged when the connection ends.
     pub(crate) fn leave(&self, exchanges: impl Iterator<Item = (PacketId, u64)>) {
         let exchanges: Vec<_> = exchanges.map(|sent| exchange(sent, true)).collect();
         if self.follower.is_some() && !exchanges.is_empty() {
-            self.shard.tell(&Command::Sent { session: self.session(), exchanges });
+            self.tell(&Command::Sent { session: self.session(), exchanges });
         }
     }
 
     /// Records that the client has received the messages with these packet identifiers.
     pub(crate) fn receive(&self, packet_ids: &[PacketId]) -> oneshot::Receiver<Logged> {
         let packet_ids = packet_ids.iter().map(|packet_id| packet_id.get()).collect();
-        self.shard.command(&Command::Received { session: self.session(), packet_ids })
+        self.command(&Command::Received { session: self.session(), packet_ids })
     }
 
     /// Frees these packet identifiers for the client's next QoS 2 messages. Returns the response to the last
@@ -401,7 +422,7 @@ impl Held {
         let mut last = None;
         for packet_id in packet_ids {
             let forget = Command::Forget { session: self.session(), packet_id: packet_id.get() };
-            last = Some(self.shard.command(&forget));
+            last = Some(self.command(&forget));
         }
         last
     }
@@ -411,7 +432,7 @@ impl Held {
         let Some(follower) = &self.follower else { return };
         let (floor, finished) = follower.finish(progress.finished);
         let completed = progress.completed.iter().map(|packet_id| packet_id.get()).collect();
-        self.shard.tell(&Command::Progress { session: self.session(), floor, finished, completed });
+        self.tell(&Command::Progress { session: self.session(), floor, finished, completed });
     }
 
     /// Releases the client id after the connection has ended. The session is stored for `expiry_s` seconds.
@@ -429,8 +450,10 @@ impl Drop for Held {
         if let Some(follower) = &self.follower {
             self.shard.unfollow(follower);
         }
-        self.shard.talk.lock().release(self.claim);
-        self.shard.tell(&Command::Detach(Detach {
+        if let Some(generation) = self.generation {
+            self.shard.talk.lock().release(generation, self.claim);
+        }
+        self.tell(&Command::Detach(Detach {
             client: client(&self.entry),
             claim: self.claim,
             expiry_s: self.expiry_s,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use revoq_message::{Delivery, Message, SubscriptionTerms};
 use revoq_mqtt::TopicFilter;
+use revoq_session::StreamId;
 use revoq_shard::{Cursor, Position};
 
 use crate::access::Entry;
@@ -173,6 +174,11 @@ impl Follower {
         }
         inflow.cursor.advance(until);
         inflow.taken = inflow.taken.max(until);
+    }
+
+    /// Returns the stream of the next delivery, if there is one.
+    pub(crate) fn next_stream(&self) -> Option<StreamId> {
+        self.inflow.lock().waiting.front().map(Delivery::stream)
     }
 
     /// Removes and returns the next delivery, if `takes` accepts it.

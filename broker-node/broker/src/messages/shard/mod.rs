@@ -19,6 +19,7 @@
 mod claims;
 mod driver;
 mod follower;
+mod outage;
 mod outflow;
 mod pages;
 mod queues;
@@ -31,36 +32,39 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use revoq_credentials::View;
+use revoq_credentials::{Keeping, View};
 use revoq_lease::{Freshness, Permitted};
 use revoq_message::Message;
 use revoq_mqtt::QoS;
 use revoq_proto::client::ControlChannel;
 use revoq_shard::{Command, Outcome, Position};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::mesh::Mesh;
 use super::{ClusterEpoch, Router, Space};
+use crate::access::Shut;
 use crate::clock;
 use crate::metrics::Metrics;
 pub(crate) use claims::{Continued, Held, NotHeld, WillReport, Wish};
 pub(crate) use follower::Follower;
-pub(crate) use outflow::{Outflow, Verdict};
+use outage::Outage;
+pub(crate) use outflow::{Acknowledgement, Outflow, Verdict};
 use pages::Pages;
 use queues::Queues;
 pub(crate) use reading::{RetainedPage, Subscribed};
-use talk::{Talk, Then, Waiter};
+use talk::{Generation, Talk, Then, Waiter};
 
 /// The longest that a stopping node waits for the log to record its clients as offline. After that, the log
 /// detects it by itself.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+/// The maximum number of concurrent reads of sessions and retained messages. Further clients wait here, where
+/// they take none of the HTTP/2 streams that credential lookups need.
+const READS_MAX: usize = 64;
 
 /// The client for the message log.
 pub(crate) struct Shard {
-    /// Generated randomly at process start.
-    incarnation: [u8; 16],
     /// For reads, which any replica can serve.
     replicas: ControlChannel,
     /// The same replicas, preferring the presumed leader.
@@ -74,6 +78,9 @@ pub(crate) struct Shard {
     /// Notified when the log is first needed.
     needed: Notify,
     pages: Pages,
+    /// Limits the concurrent reads other than those of `pages`.
+    reads: Semaphore,
+    outage: Mutex<Option<Outage>>,
     /// How long the interest table remains valid.
     freshness: Freshness,
     epoch: ClusterEpoch,
@@ -103,11 +110,15 @@ pub(crate) struct Logged {
     pub(crate) outcome: Outcome,
 }
 
+impl Logged {
+    /// The result of a command that was meant for a log that has been replaced.
+    const VOID: Logged = Logged { position: Position::START, outcome: Outcome::TakenOver };
+}
+
 impl Shard {
     pub(crate) fn new(parts: Parts) -> Shard {
         let Parts { channel, node, epoch, mesh, router, view, metrics } = parts;
         Shard {
-            incarnation: rand::random(),
             leader: channel.clone().in_order_of(node),
             replicas: channel,
             queues: Mutex::default(),
@@ -115,6 +126,8 @@ impl Shard {
             is_full: AtomicBool::new(false),
             needed: Notify::new(),
             pages: Pages::new(),
+            reads: Semaphore::new(READS_MAX),
+            outage: Mutex::default(),
             freshness: Freshness::default(),
             epoch,
             mesh,
@@ -122,6 +135,11 @@ impl Shard {
             view,
             metrics,
         }
+    }
+
+    /// Whether the settings select the log for new sessions.
+    pub(crate) fn is_used(&self) -> bool {
+        self.view.load().settings().sessions == Keeping::Replicated
     }
 
     /// Starts connecting to the log, if that has not happened yet.
@@ -132,21 +150,41 @@ impl Shard {
 
     /// Submits a command. The receiver resolves when the log has stored it, however long there is no leader.
     pub(crate) fn command(&self, command: &Command<'_>) -> oneshot::Receiver<Logged> {
+        self.command_in(None, command)
+    }
+
+    /// Like [`Shard::command`], for a command that is valid only in one generation.
+    fn command_in(&self, generation: Option<Generation>, command: &Command<'_>) -> oneshot::Receiver<Logged> {
         let (tell, told) = oneshot::channel();
-        self.submit(command, Some(Waiter { tell, then: Then::Nothing }));
+        self.submit(generation, command, Some(Waiter { tell, then: Then::Nothing }));
         told
     }
 
     /// Submits a command without waiting for the response.
     pub(crate) fn tell(&self, command: &Command<'_>) {
-        self.submit(command, None);
+        self.submit(None, command, None);
     }
 
-    fn submit(&self, command: &Command<'_>, waiter: Option<Waiter>) {
+    /// Submits a command, unless its generation has ended. Returns the current generation.
+    fn submit(
+        &self,
+        generation: Option<Generation>,
+        command: &Command<'_>,
+        waiter: Option<Waiter>,
+    ) -> Generation {
+        let mut bytes = Vec::new();
+        command.encode(&mut bytes);
         let mut talk = self.talk.lock();
-        talk.submit(command, waiter);
+        let current = talk.generation();
+        if generation.is_some_and(|generation| generation != current) {
+            drop(talk);
+            self.complete(waiter, Logged::VOID);
+            return current;
+        }
+        talk.submit(bytes, waiter);
         self.is_full.store(!talk.has_room(), Ordering::Relaxed);
         talk.wake();
+        current
     }
 
     /// Handles the log's response to a command.
@@ -155,6 +193,25 @@ impl Shard {
         let waiter = talk.answered(number, &logged);
         self.is_full.store(!talk.has_room(), Ordering::Relaxed);
         drop(talk);
+        self.complete(waiter, logged);
+    }
+
+    /// Recovers from a log that has lost commands of this process, because it was restored from a backup or
+    /// replaced. It may have lost any part of a session, so all clients must connect again.
+    fn start_over(&self) {
+        let mut talk = self.talk.lock();
+        let (claimants, waiters) = talk.start_over();
+        self.is_full.store(false, Ordering::Relaxed);
+        drop(talk);
+        let clients = claimants.iter().filter(|entry| entry.cut(Shut::LogReplaced)).count() as u64;
+        self.metrics.cuts.of(Shut::LogReplaced).inc_by(clients);
+        tracing::warn!(clients, "the message log was restored or replaced; clients must reconnect");
+        for waiter in waiters {
+            self.complete(Some(waiter), Logged::VOID);
+        }
+    }
+
+    fn complete(&self, waiter: Option<Waiter>, logged: Logged) {
         let Some(Waiter { tell, then }) = waiter else { return };
         if let Then::Join(follower, filter) = then {
             let queue = match logged.outcome {

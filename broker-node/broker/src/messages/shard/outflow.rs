@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, poll_fn};
-use revoq_credentials::{Keeping, TenantName};
+use revoq_credentials::TenantName;
 use revoq_mqtt::{QoS, ReasonCode};
 use revoq_session::{Message, PublishToken};
 use revoq_shard::{Command, Outcome, Position, Publish};
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::{Held, Logged, Shard};
 use crate::messages::{Publisher, Space};
+use crate::metrics::Counted;
 
 /// The longest that a QoS 0 message waits for the log. Its publisher is not told the outcome anyway.
 const UNACKNOWLEDGED_WAIT: Duration = Duration::from_secs(1);
@@ -30,6 +31,11 @@ const UNACKNOWLEDGED_WAIT: Duration = Duration::from_secs(1);
 const PENDING_MAX: usize = 1_000;
 /// The corresponding limit in bytes. One message is always accepted.
 const PENDING_BYTES_MAX: usize = 1024 * 1024;
+
+const FULL: &str =
+    "the message log has no room for a PUBLISH; check the quotas, and `revoqctl session queues`";
+const TOO_LARGE: &str =
+    "a PUBLISH is too large for the message log; it stores 16 MiB, or 1 MiB until all nodes are upgraded";
 
 /// One client's messages that have not been routed yet, in order.
 #[derive(Default)]
@@ -49,10 +55,51 @@ struct Pending {
     groups: Vec<u64>,
 }
 
-/// The reason code with which to acknowledge a routed message. Without a code, no acknowledgement is sent.
+/// How to acknowledge a routed message, and when that is known.
 pub(crate) enum Verdict {
-    Now(Option<ReasonCode>),
-    Later(BoxFuture<'static, Option<ReasonCode>>),
+    Now(Acknowledgement),
+    Later(BoxFuture<'static, Acknowledgement>),
+}
+
+/// The response to a PUBLISH.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Acknowledgement {
+    /// The message is stored, if it had to be.
+    Accepted(ReasonCode),
+    /// The log refused the message for good. The text is the cause, for the operator.
+    Refused(ReasonCode, &'static str),
+    /// Another connection has taken over the session, so nothing is sent.
+    TakenOver,
+    /// The log was replaced before it responded. The client must reconnect and publish again.
+    Void,
+}
+
+impl Acknowledgement {
+    fn new(logged: Logged, is_wanted: bool) -> Acknowledgement {
+        match logged.outcome {
+            Outcome::Published(is_kept) => Acknowledgement::accepted(is_kept || is_wanted),
+            Outcome::TakenOver if logged == Logged::VOID => Acknowledgement::Void,
+            Outcome::TakenOver => Acknowledgement::TakenOver,
+            Outcome::Full => Acknowledgement::Refused(ReasonCode::QuotaExceeded, FULL),
+            // A message that this node has encoded is valid, so it was replaced because of its size.
+            _ => Acknowledgement::Refused(ReasonCode::ImplementationSpecificError, TOO_LARGE),
+        }
+    }
+
+    fn accepted(has_subscribers: bool) -> Acknowledgement {
+        Acknowledgement::Accepted(if has_subscribers {
+            ReasonCode::Success
+        } else {
+            ReasonCode::NoMatchingSubscribers
+        })
+    }
+
+    fn reason(self) -> Option<ReasonCode> {
+        match self {
+            Acknowledgement::Accepted(reason) | Acknowledgement::Refused(reason, _) => Some(reason),
+            Acknowledgement::TakenOver | Acknowledgement::Void => None,
+        }
+    }
 }
 
 impl Outflow {
@@ -70,7 +117,12 @@ impl Outflow {
         let logged = is_logged.then(|| {
             let logged = held.publish(&message, token.and_then(|token| token.packet_id()), &groups);
             if token.is_some() {
-                logged.map(Result::ok).boxed()
+                let withheld = Counted::new(&held.shard().metrics.log.withheld);
+                let answered = move |logged: Result<Logged, _>| {
+                    drop(withheld);
+                    Some(logged.unwrap_or(Logged::VOID))
+                };
+                logged.map(answered).boxed()
             } else {
                 timeout(UNACKNOWLEDGED_WAIT, logged).map(|logged| logged.ok()?.ok()).boxed()
             }
@@ -96,43 +148,39 @@ impl Outflow {
         from: Publisher,
     ) -> Poll<Option<(Option<PublishToken>, Verdict)>> {
         let Some(next) = self.pending.front_mut() else { return Poll::Ready(None) };
-        let (mut outcome, mut position) = (None, Position::START);
+        let mut stored = None;
         if next.is_log_first
             && let Some(logged) = &mut next.logged
         {
-            if let Some(logged) = ready!(logged.poll_unpin(cx)) {
-                outcome = Some(logged.outcome);
-                position = if next.message.retain() { logged.position } else { Position::START };
-            }
+            stored = ready!(logged.poll_unpin(cx));
             next.logged = None;
         }
         let Some(Pending { message, token, logged, groups, .. }) = self.pending.pop_front() else {
             return Poll::Ready(None);
         };
         self.bytes -= message.size();
-        if outcome.is_some_and(|outcome| !matches!(outcome, Outcome::Published(_))) {
+        if let Some(rejected) = stored.filter(|stored| !matches!(stored.outcome, Outcome::Published(_))) {
             // The log rejected the message, so it is delivered to no one.
-            return Poll::Ready(Some((
-                token,
-                Verdict::Now(outcome.and_then(|outcome| reason(outcome, false))),
-            )));
+            return Poll::Ready(Some((token, Verdict::Now(Acknowledgement::new(rejected, false)))));
         }
+        let position = stored.filter(|_| message.retain()).map_or(Position::START, |stored| stored.position);
         let published = space.publish_logged((&message, position), &groups, from);
-        let is_wanted = published.is_wanted;
-        let outcome = outcome.unwrap_or(Outcome::Published(false));
+        let is_wanted =
+            published.is_wanted || stored.is_some_and(|stored| stored.outcome == Outcome::Published(true));
         // QoS 2 does not wait for room at other nodes: if the connection ended before the acknowledgement,
         // the client would publish the message again.
         let room = published.room.filter(|_| token.is_some() && message.qos() == QoS::AtLeastOnce);
+        let accepted = Acknowledgement::accepted(is_wanted);
         let verdict = match (logged, room) {
-            (None, None) => Verdict::Now(reason(outcome, is_wanted)),
-            (None, Some(room)) => Verdict::Later(room.map(move |()| reason(outcome, is_wanted)).boxed()),
+            (None, None) => Verdict::Now(accepted),
+            (None, Some(room)) => Verdict::Later(room.map(move |()| accepted).boxed()),
             (Some(logged), room) => Verdict::Later(
                 async move {
-                    let outcome = logged.await?.outcome;
+                    let logged = logged.await.unwrap_or(Logged::VOID);
                     if let Some(room) = room {
                         room.await;
                     }
-                    reason(outcome, is_wanted)
+                    Acknowledgement::new(logged, is_wanted)
                 }
                 .boxed(),
             ),
@@ -156,33 +204,21 @@ impl Shard {
     pub(crate) async fn publish(&self, tenant: &TenantName, message: Arc<Message>) -> Option<ReasonCode> {
         let (space, from) = (self.router.space(tenant), Publisher::default());
         space.show(&message, None);
-        if self.view.load().settings().sessions == Keeping::Node {
-            return reason(Outcome::Published(false), space.publish(&message, from).is_wanted);
+        if !self.is_used() {
+            return Acknowledgement::accepted(space.publish(&message, from).is_wanted).reason();
         }
         let groups = space.kept_groups(&message, from.key);
-        let (mut outcome, mut position) = (Outcome::Published(false), Position::START);
+        let mut logged = Logged { position: Position::START, outcome: Outcome::Published(false) };
         if message.retain() || !groups.is_empty() || self.is_wanted(&space, &message) {
             self.begin_to_listen();
             let stored = self.epoch.encode(&message);
             let (tenant, groups) = (tenant.as_str(), groups.clone());
             let publish = Publish { tenant, session: None, packet_id: 0, message: &stored, groups };
-            let logged = self.command(&Command::Publish(publish)).await.ok()?;
-            outcome = logged.outcome;
-            position = if message.retain() { logged.position } else { position };
+            logged = self.command(&Command::Publish(publish)).await.ok()?;
         }
-        let is_taken = matches!(outcome, Outcome::Published(_));
+        let position = if message.retain() { logged.position } else { Position::START };
+        let is_taken = matches!(logged.outcome, Outcome::Published(_));
         let is_wanted = is_taken && space.publish_logged((&message, position), &groups, from).is_wanted;
-        reason(outcome, is_wanted)
-    }
-}
-
-/// Returns the acknowledgement's reason code, or `None` if another connection has taken over the session.
-fn reason(outcome: Outcome, is_wanted: bool) -> Option<ReasonCode> {
-    match outcome {
-        Outcome::Published(is_kept) if is_kept || is_wanted => Some(ReasonCode::Success),
-        Outcome::Published(_) => Some(ReasonCode::NoMatchingSubscribers),
-        Outcome::TakenOver => None,
-        Outcome::Full => Some(ReasonCode::QuotaExceeded),
-        _ => Some(ReasonCode::ImplementationSpecificError),
+        Acknowledgement::new(logged, is_wanted).reason()
     }
 }

@@ -11,6 +11,10 @@ use revoq_shard::{Position, Up};
 
 use super::Shard;
 use super::follower::{Follower, Stored};
+use super::talk::Talk;
+
+/// The maximum number of queues per item on the stream.
+const QUEUES_AT_ONCE: usize = 4096;
 
 /// The local readers of each queue.
 #[derive(Default)]
@@ -18,9 +22,8 @@ pub(super) struct Queues {
     followers: HashMap<Position, Vec<Arc<Follower>>>,
     /// Indexed by session number.
     sessions: HashMap<Position, Arc<Follower>>,
-    /// The sessions for which queues were requested from the leader, which responds in order. `None` means
-    /// all sessions.
-    asked: VecDeque<Option<Arc<Follower>>>,
+    /// The outstanding requests for queues. The leader responds in order.
+    asked: VecDeque<Asked>,
     /// The position of the last message that the leader sent.
     seen: Position,
     /// The number of subscriptions in flight. The leader starts pushing a queue's messages when it responds.
@@ -29,7 +32,27 @@ pub(super) struct Queues {
     left: Vec<Position>,
 }
 
+/// The sessions whose queues are pushed once the leader has responded to a request.
+enum Asked {
+    /// The request is continued by the next one.
+    Part,
+    One(Arc<Follower>),
+    All,
+}
+
 impl Queues {
+    /// Requests queues from the leader.
+    fn ask(&mut self, talk: &mut Talk, mut wanted: &[Position], asked: Asked) {
+        while wanted.len() > QUEUES_AT_ONCE {
+            let part;
+            (part, wanted) = wanted.split_at(QUEUES_AT_ONCE);
+            self.asked.push_back(Asked::Part);
+            talk.say(&Up::Want(part.to_vec()));
+        }
+        self.asked.push_back(asked);
+        talk.say(&Up::Want(wanted.to_vec()));
+    }
+
     /// Adds a reader. Returns `true` if it is the queue's only one.
     fn add(&mut self, queue: Position, follower: &Arc<Follower>) -> bool {
         let followers = self.followers.entry(queue).or_default();
@@ -62,8 +85,7 @@ impl Shard {
         let mut wanted = follower.queues();
         wanted.retain(|queue| queues.add(*queue, follower));
         follower.starve();
-        queues.asked.push_back(Some(follower.clone()));
-        self.talk.lock().say(&Up::Want(wanted));
+        queues.ask(&mut self.talk.lock(), &wanted, Asked::One(follower.clone()));
     }
 
     /// Unregisters a session that has disconnected.
@@ -128,8 +150,8 @@ impl Shard {
         }
         let mut left = std::mem::take(&mut queues.left);
         left.retain(|queue| !queues.followers.contains_key(queue));
-        if !left.is_empty() {
-            self.talk.lock().say(&Up::Leave(left));
+        for part in left.chunks(QUEUES_AT_ONCE) {
+            self.talk.lock().say(&Up::Leave(part.to_vec()));
         }
     }
 
@@ -137,10 +159,14 @@ impl Shard {
     pub(super) fn begin(&self) -> u64 {
         let mut queues = self.queues.lock();
         queues.asked.clear();
-        queues.asked.push_back(None);
+        // The stream opens with a request of its own, which is left empty.
+        queues.asked.push_back(Asked::Part);
         queues.sessions.values().for_each(|follower| follower.starve());
-        let wanted = queues.followers.keys().copied().collect();
-        self.talk.lock().begin(self.incarnation, wanted)
+        let wanted: Vec<_> = queues.followers.keys().copied().collect();
+        let mut talk = self.talk.lock();
+        let stream = talk.begin();
+        queues.ask(&mut talk, &wanted, Asked::All);
+        stream
     }
 
     /// Offers a newly stored message to the readers of its queues.
@@ -169,15 +195,26 @@ impl Shard {
     /// Handles the leader's confirmation that it pushes the requested queues from this position on.
     pub(super) fn feed(&self, from: Position) {
         let mut queues = self.queues.lock();
-        match queues.asked.pop_front().flatten() {
-            Some(follower) => follower.feed(from),
-            None => queues.sessions.values().for_each(|follower| follower.feed(from)),
+        match queues.asked.pop_front() {
+            Some(Asked::Part) => {}
+            Some(Asked::One(follower)) => follower.feed(from),
+            Some(Asked::All) | None => queues.sessions.values().for_each(|follower| follower.feed(from)),
         }
     }
 
-    /// Handles the leader's report that it skipped messages up to `until`, in any queue, because this node
-    /// was too slow.
+    /// Makes the readers of these queues read a message that is too large to be pushed.
+    pub(super) fn miss_in(&self, queues: &[Position], position: Position) {
+        let mut all = self.queues.lock();
+        all.seen = all.seen.max(position);
+        for follower in queues.iter().filter_map(|queue| all.followers.get(queue)).flatten() {
+            follower.miss(position);
+        }
+    }
+
+    /// Makes all sessions read the messages up to `until`, some of which were not pushed.
     pub(super) fn miss(&self, until: Position) {
-        self.queues.lock().sessions.values().for_each(|follower| follower.miss(until));
+        let mut queues = self.queues.lock();
+        queues.seen = queues.seen.max(until);
+        queues.sessions.values().for_each(|follower| follower.miss(until));
     }
 }

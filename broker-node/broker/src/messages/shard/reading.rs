@@ -1,17 +1,20 @@
 //! Reads from the message log, which any replica can serve.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use revoq_credentials::TenantName;
 use revoq_message::{Delivery, InFlight, KeptSession, Message, Stage, SubscriptionTerms};
 use revoq_mqtt::{PacketId, QoS, Topic, TopicFilter};
 use revoq_proto::client::Persistence;
 use revoq_proto::v1;
 use revoq_session::SessionState;
 use revoq_shard::{Client, Position};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::driver::client;
@@ -19,8 +22,11 @@ use super::follower::Stored;
 use super::{Follower, Held, NotHeld, Shard};
 use crate::messages::ClusterEpoch;
 
-/// The timeout for one replica, which may delay its response until its state is recent enough.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The timeout for one replica. It may wait until its state is recent enough and it has memory for the response,
+/// which may hold the largest message. HTTP/2 pings detect a dead replica sooner.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for statistics. The `$SYS` topics wait for them.
+const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The overall timeout across replicas.
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -30,6 +36,8 @@ const PAGE_MESSAGES: u32 = 100;
 const PAGE_BYTES: u32 = 256 * 1024;
 /// The maximum number of retained messages per read.
 const RETAINED_PAGE: u32 = 32;
+/// The maximum number of in-flight messages per read.
+const IN_FLIGHT_PAGE: usize = 1000;
 /// The delay before rereading a page from a replica that has not caught up.
 const BEHIND_PAUSE: Duration = Duration::from_millis(10);
 /// The delay before retrying after no replica responded.
@@ -68,16 +76,14 @@ impl Held {
             at_least: self.since.0,
             device: device.to_owned(),
             client_id: id.to_owned(),
-        };
-        let call = |channel| {
-            let request = request.clone();
-            async move { client(channel).resume(request).await }
+            is_paged: true,
+            ..v1::ResumeRequest::default()
         };
         let unread = |status: Status| {
-            tracing::warn!(reason = status.message(), "a kept session could not be read");
+            tracing::warn!(reason = status.message(), "a persistent session could not be read");
             NotHeld::NoAnswer
         };
-        let reply = self.shard().replicas.call(READ, call).await.map_err(unread)?.into_inner();
+        let reply = self.shard().read_session(&request).await.map_err(unread)?;
         Ok(resumed(reply, self.asked_s, &self.shard().epoch))
     }
 
@@ -115,15 +121,76 @@ impl Held {
             tenant: self.tenant().to_owned(),
             filter: filter.as_str().to_owned(),
             after: after.map(|topic| topic.as_str().to_owned()).unwrap_or_default(),
-            // A client must not receive a message older than one that it already has.
-            at_least: self.shard().mesh.last_retained().0,
+            at_least: 0,
             messages_max: RETAINED_PAGE,
         };
-        self.shard().clone().read_retained(filter.clone(), request).boxed()
+        // In a task of its own: a connection that stops polling must not keep its turn to read.
+        let read =
+            AbortOnDropHandle::new(tokio::spawn(self.shard().clone().read_retained(filter.clone(), request)));
+        async move {
+            match read.await {
+                Ok(page) => page,
+                // The runtime is shutting down.
+                Err(_) => std::future::pending().await,
+            }
+        }
+        .boxed()
     }
 }
 
 impl Shard {
+    /// Reads all pages of a session, and returns them as one reply.
+    async fn read_session(&self, request: &v1::ResumeRequest) -> Result<v1::ResumeReply, Status> {
+        let mut reply = self.read_session_page(request.clone()).await?;
+        while !reply.next.is_empty() {
+            let next = v1::ResumeRequest { after: reply.next.clone(), ..request.clone() };
+            let page = self.read_session_page(next).await?;
+            reply.subscriptions.extend(page.subscriptions);
+            reply.next = page.next;
+        }
+        let mut omitted = omitted(&mut reply);
+        while !omitted.is_empty() {
+            let messages = omitted.iter().take(IN_FLIGHT_PAGE).map(|(position, _)| *position).collect();
+            let next = v1::ResumeRequest { messages, ..request.clone() };
+            let page = self.read_session_page(next).await?;
+            if page.messages.is_empty() {
+                return Err(Status::unavailable("the replica runs an earlier release, which has no pages"));
+            }
+            for stored in page.messages {
+                let Some((_, slot)) = omitted.pop_front() else { break };
+                *slot = Some(stored).filter(|stored| !stored.message.is_empty());
+            }
+        }
+        drop(omitted);
+        // If a message is gone, PUBREL frees its identifier. QoS 1 has no PUBREL.
+        reply.exchanges.retain(|exchange| exchange.message.is_some() || !exchange.is_at_least_once);
+        Ok(reply)
+    }
+
+    async fn read_session_page(&self, request: v1::ResumeRequest) -> Result<v1::ResumeReply, Status> {
+        let call = |channel| {
+            let request = request.clone();
+            async move { client(channel).resume(request).await }
+        };
+        let _turn = self.reads.acquire().await;
+        Ok(self.replicas.call(READ, call).await?.into_inner())
+    }
+
+    /// Returns the log's counts for each of these tenants, or nothing if it does not respond in time.
+    pub(crate) async fn statistics(&self, tenants: &[TenantName]) -> Vec<v1::statistics_reply::Counts> {
+        if self.outage().is_some() {
+            return Vec::new();
+        }
+        let request = v1::StatisticsRequest { tenants: tenants.iter().map(ToString::to_string).collect() };
+        // The leader, because only it is known to respond and to be current.
+        let mut leader = client(self.leader.current().1);
+        match timeout(STATISTICS_TIMEOUT, leader.statistics(request)).await {
+            Ok(Ok(reply)) => reply.into_inner().tenants,
+            // A replica of an earlier release does not have this call.
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        }
+    }
+
     async fn read_retained(
         self: Arc<Shard>,
         filter: TopicFilter,
@@ -131,10 +198,15 @@ impl Shard {
     ) -> RetainedPage {
         loop {
             let call = |channel| {
-                let request = request.clone();
+                // A client must not receive a message older than one that it already has.
+                let request =
+                    v1::RetainedRequest { at_least: self.mesh.last_retained().0, ..request.clone() };
                 async move { client(channel).retained(request).await }
             };
-            match self.replicas.call(READ, call).await {
+            let turn = self.reads.acquire().await;
+            let reply = self.replicas.call(READ, call).await;
+            drop(turn);
+            match reply {
                 Ok(reply) => {
                     let v1::RetainedReply { messages, next, .. } = reply.into_inner();
                     let messages = messages.into_iter().filter_map(|retained| {
@@ -177,6 +249,15 @@ impl Shard {
             tokio::time::sleep(BEHIND_PAUSE).await;
         }
     }
+}
+
+/// Returns the in-flight messages that did not fit in a reply, each with its place there.
+fn omitted(reply: &mut v1::ResumeReply) -> VecDeque<(u64, &mut Option<v1::StoredMessage>)> {
+    let slots = reply.exchanges.iter_mut().filter_map(|exchange| {
+        let position = exchange.message.as_ref().filter(|stored| stored.message.is_empty())?.position;
+        Some((position, &mut exchange.message))
+    });
+    slots.collect()
 }
 
 /// Decodes a resumed session. Invalid parts are skipped, so that the client keeps the rest.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use revoq_mqtt::TopicFilter;
 use revoq_proto::v1::MessagesFrame;
-use revoq_shard::{Command, Heard, Line, Outcome, Position, Up};
+use revoq_shard::{Heard, Line, NOTHING, Outcome, Position, Up};
 use tokio::sync::oneshot;
 
 use super::Logged;
@@ -19,6 +19,9 @@ use crate::access::Entry;
 /// The client-side state of the protocol with the log.
 #[derive(Default)]
 pub(super) struct Talk {
+    /// Identifies this process to the log. It is chosen for the first stream of each generation.
+    incarnation: Option<[u8; 16]>,
+    generation: Generation,
     line: Line,
     /// Commands that do not fit in `line` yet.
     waiting: VecDeque<(Vec<u8>, Option<Waiter>)>,
@@ -40,6 +43,10 @@ pub(super) struct Talk {
     until_room: Vec<oneshot::Sender<()>>,
 }
 
+/// Counts the times that the log was replaced. Positions from one generation mean nothing in the next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Generation(u32);
+
 /// A caller waiting for a response.
 pub(super) struct Waiter {
     pub(super) tell: oneshot::Sender<Logged>,
@@ -56,11 +63,30 @@ pub(super) enum Then {
 }
 
 impl Talk {
-    pub(super) fn submit(&mut self, command: &Command<'_>, waiter: Option<Waiter>) {
-        let mut bytes = Vec::new();
-        command.encode(&mut bytes);
-        self.waiting.push_back((bytes, waiter));
+    pub(super) fn submit(&mut self, command: Vec<u8>, waiter: Option<Waiter>) {
+        self.waiting.push_back((command, waiter));
         self.move_up();
+    }
+
+    pub(super) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// See [`Line::last_answered`].
+    pub(super) fn last_answered(&self) -> u64 {
+        self.line.last_answered()
+    }
+
+    /// Ends the stream and starts a new generation, in which the log sees a new process. Returns the
+    /// connections that held claims, and the waiters of all unanswered commands.
+    pub(super) fn start_over(&mut self) -> (Vec<Arc<Entry>>, Vec<Waiter>) {
+        self.end();
+        (self.incarnation, self.line) = (None, Line::default());
+        self.generation.0 += 1;
+        self.until_room.clear();
+        let mut waiters: Vec<_> = self.waiters.drain().map(|(_, waiter)| waiter).collect();
+        waiters.extend(self.waiting.drain(..).filter_map(|(_, waiter)| waiter));
+        (self.claims.drain().map(|(_, entry)| entry).collect(), waiters)
     }
 
     /// Records a response and returns its waiter. Returns `None` for a duplicate response.
@@ -115,21 +141,30 @@ impl Talk {
         Some(told)
     }
 
-    /// Starts a stream to a replica that may be the leader, requesting the `wanted` queues. Returns the
-    /// stream's number.
-    pub(super) fn begin(&mut self, incarnation: [u8; 16], wanted: Vec<Position>) -> u64 {
+    /// Starts a stream to a replica that may be the leader. Returns the stream's number.
+    pub(super) fn begin(&mut self) -> u64 {
         self.end();
         // A different replica may have a different clock.
         self.time = None;
-        self.greeting = Bytes::copy_from_slice(&incarnation);
-        self.line.open(wanted);
+        self.greeting = Bytes::copy_from_slice(self.incarnation.get_or_insert_with(rand::random));
+        self.line.open(Vec::new());
         self.stream
     }
 
-    /// Marks the stream as open: the replica is the leader.
-    pub(super) fn open(&mut self) {
+    /// Marks the stream as open: the replica is the leader, and accepts commands up to this size.
+    pub(super) fn open(&mut self, command_bytes_max: usize) {
         self.is_open = true;
         self.until_open.clear();
+        self.line.set_command_bytes_max(command_bytes_max);
+        if self.line.last_answered() > 0 {
+            // The response shows whether the log still has all earlier commands, even if this node is idle.
+            self.line.push(NOTHING.to_vec());
+        }
+        self.wake();
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.is_open
     }
 
     /// Records the leader's time, in milliseconds.
@@ -195,7 +230,9 @@ impl Talk {
     }
 
     /// Forgets a claim that its connection has released.
-    pub(super) fn release(&mut self, claim: Position) {
-        self.claims.remove(&claim);
+    pub(super) fn release(&mut self, generation: Generation, claim: Position) {
+        if generation == self.generation {
+            self.claims.remove(&claim);
+        }
     }
 }

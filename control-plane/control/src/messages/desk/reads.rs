@@ -11,9 +11,9 @@ use super::{Backing, Chore, MessageLog};
 use crate::error::Error;
 use crate::lease::Ground as _;
 
-/// Filters that are handed over at a time.
-const FILTERS: usize = 1_000;
-/// Connections, likewise.
+/// The bytes of filters that are handed over at a time: about one frame, because one frame is sent per part.
+const FILTER_BYTES: usize = 32 * 1024;
+/// The number of claims that are handed over at a time.
 const CLAIMS: usize = 10_000;
 
 /// Wills that are looked at together.
@@ -43,7 +43,7 @@ pub(super) fn look(backing: &Backing) -> Result<Look, Error> {
     for will in unspoken.iter_mut().filter(|will| will.since > now + 2 * SKEW_TOLERANCE_MS) {
         will.since = 0;
     }
-    let last = unspoken.last().filter(|_| unspoken.len() == WILLS).map(|will| will.position);
+    let last = unspoken.last().map(|will| will.position);
     let unspoken_until = last.unwrap_or(Position::end_of(reader.applied()));
     Ok(Look { nodes, holders: query::processes(&reader)?, is_due, unspoken, unspoken_until })
 }
@@ -79,16 +79,21 @@ pub(super) fn filters(
         claims.len() < CLAIMS
             || hand_over(Filters { claims: std::mem::take(&mut claims), ..Filters::default() })
     })?;
-    let (mut filters, mut shared) = (Vec::new(), Vec::new());
+    let (mut filters, mut shared, mut sizes) = (Vec::new(), Vec::new(), (0, 0));
+    let is_full = |size: &mut usize, more: usize| {
+        *size = if *size + more < FILTER_BYTES { *size + more } else { 0 };
+        *size == 0
+    };
     for tenant in query::tenants(&reader)? {
         query::filters(&reader, &tenant, |filter| {
             filters.push((tenant.clone(), filter.to_string()));
-            filters.len() < FILTERS
+            !is_full(&mut sizes.0, tenant.len() + filter.as_bytes().len())
                 || hand_over(Filters { filters: std::mem::take(&mut filters), ..Filters::default() })
         })?;
         query::shared_subscriptions(&reader, &tenant, |subscription| {
+            let bytes = tenant.len() + subscription.filter.len();
             shared.push((tenant.clone(), subscription));
-            shared.len() < FILTERS
+            !is_full(&mut sizes.1, bytes)
                 || hand_over(Filters { shared: std::mem::take(&mut shared), ..Filters::default() })
         })?;
         if parts.is_closed() {

@@ -8,30 +8,34 @@ use futures_util::stream::{Stream, unfold};
 use revoq_proto::v1::MessagesFrame;
 use revoq_shard::Process;
 use tokio::sync::mpsc::error::SendError;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
-/// Frames of all streams that wait for the driver. When there are more, streams are not read.
+/// The maximum number of incoming frames, from all streams, that wait for the driver. Beyond it, streams are not read.
 const HEARD_MAX: usize = 64;
-/// Frames that wait until a node takes them. The others are still the desk's, which knows what it may leave out.
+/// The corresponding limit in bytes. A larger frame waits alone.
+const HEARD_BYTES_MAX: u32 = 8 * 1024 * 1024;
+/// The maximum number of outgoing frames buffered per stream. The rest stay with the leader, which may skip messages.
 const FRAMES_MAX: usize = 4;
 
-/// Where streams come in. Clones are the same place.
+/// Accepts streams for the driver. Clones share one queue.
 #[derive(Clone)]
 pub(crate) struct Reception {
     heard: mpsc::Sender<Heard>,
-    /// Numbers of streams.
+    /// The free part of [`HEARD_BYTES_MAX`].
+    heard_bytes: Arc<Semaphore>,
+    /// The number of the next stream.
     last: Arc<AtomicU64>,
-    /// A stream has room again.
+    /// Notified when a stream has room again.
     room: Arc<Notify>,
 }
 
-/// What comes from broker nodes.
+/// An event on the stream of a broker node.
 pub(super) enum Heard {
     /// A process has opened its stream.
     Opened(Process, Link),
-    /// It says something.
+    /// A frame has arrived.
     Frame { node: u64, stream: u64, items: Bytes },
     /// The stream has ended.
     Closed { node: u64, stream: u64 },
@@ -43,9 +47,9 @@ pub(crate) struct Arrivals {
     pub(super) room: Arc<Notify>,
 }
 
-/// The driver's end of a stream. Dropped, it ends the stream as that of a replica that does not lead.
+/// The driver's end of a stream. Dropping it tells the node that this replica is not the leader.
 pub(super) struct Link {
-    /// No two streams have the same.
+    /// The unique number of the stream.
     pub(super) stream: u64,
     pub(super) frames: mpsc::Sender<Vec<u8>>,
     end: oneshot::Sender<Status>,
@@ -53,14 +57,14 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Ends the stream, and says why.
+    /// Ends the stream with a status.
     pub(super) fn end(self, why: Status) {
         // The node may have ended it.
         let _ = self.end.send(why);
     }
 }
 
-/// What a broker node is sent.
+/// The outgoing half of a stream.
 struct Replies {
     frames: mpsc::Receiver<Vec<u8>>,
     ended: Option<oneshot::Receiver<Status>>,
@@ -69,7 +73,7 @@ struct Replies {
 }
 
 impl Replies {
-    /// The next frame, or why there are no more, once.
+    /// Returns the next frame, and finally the status that ended the stream.
     async fn next(&mut self) -> Option<Result<MessagesFrame, Status>> {
         if let Some(items) = self.frames.recv().await {
             self.room.notify_one();
@@ -83,11 +87,13 @@ impl Replies {
 }
 
 impl Reception {
-    /// A place for streams, and where the driver finds them.
+    /// Creates both ends of the queue.
     pub(crate) fn new() -> (Reception, Arrivals) {
         let (sender, heard) = mpsc::channel(HEARD_MAX);
         let room = Arc::new(Notify::new());
-        let reception = Reception { heard: sender, last: Arc::default(), room: Arc::clone(&room) };
+        let heard_bytes = Arc::new(Semaphore::new(HEARD_BYTES_MAX as usize));
+        let reception =
+            Reception { heard: sender, heard_bytes, last: Arc::default(), room: Arc::clone(&room) };
         (reception, Arrivals { heard, room })
     }
 
@@ -104,14 +110,33 @@ impl Reception {
         let link = Link { stream, frames, end, _over: over.clone().drop_guard() };
         let room = Arc::clone(&self.room);
         let replies = Replies { frames: taken, ended: Some(ended), room, _over: over.clone().drop_guard() };
-        tokio::spawn(hear(self.heard.clone(), node, inbound, link, over));
+        tokio::spawn(hear(self.clone(), node, inbound, link, over));
         unfold(replies, |mut replies| async { replies.next().await.map(|reply| (reply, replies)) })
     }
 }
 
-/// Passes on what a node says, until the stream is over.
+/// A frame that counts against [`HEARD_BYTES_MAX`] until it is dropped.
+struct Counted {
+    items: Bytes,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.items
+    }
+}
+
+/// Waits until there is room for a frame.
+async fn counted(free: &Arc<Semaphore>, items: Bytes) -> Bytes {
+    let bytes = u32::try_from(items.len()).unwrap_or(u32::MAX).min(HEARD_BYTES_MAX);
+    // The semaphore is never closed.
+    Bytes::from_owner(Counted { items, _permit: Arc::clone(free).acquire_many_owned(bytes).await.ok() })
+}
+
+/// Forwards a node's frames until the stream ends.
 async fn hear(
-    heard: mpsc::Sender<Heard>,
+    Reception { heard, heard_bytes, .. }: Reception,
     node: u64,
     mut inbound: Streaming<MessagesFrame>,
     link: Link,
@@ -127,7 +152,7 @@ async fn hear(
         heard.send(Heard::Opened(Process { node, incarnation }, link)).await?;
         heard.send(Heard::Frame { node, stream, items }).await?;
         while let Ok(Some(MessagesFrame { items, .. })) = inbound.message().await {
-            heard.send(Heard::Frame { node, stream, items }).await?;
+            heard.send(Heard::Frame { node, stream, items: counted(&heard_bytes, items).await }).await?;
         }
         Ok::<_, SendError<Heard>>(())
     };

@@ -80,6 +80,7 @@ async fn a_message_reaches_who_subscribed_and_waits_until_it_is_finished() -> Re
         at_least: position.0,
         device: "pump".into(),
         client_id: "c".into(),
+        ..Default::default()
     };
     let resumed = client.resume(resume.clone()).await?.into_inner();
     let subscription = resumed.subscriptions.first().context("its subscription")?;

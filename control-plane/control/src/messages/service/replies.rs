@@ -1,0 +1,172 @@
+//! Builds the replies to reads. Each is limited in bytes, but may exceed its limit by one message.
+
+use prost::Message as _;
+use revoq_consensus::StateReader;
+use revoq_mqtt::{Topic, TopicFilter};
+use revoq_proto::v1::resume_reply::{Exchange, Subscription};
+use revoq_proto::v1::retained_reply::RetainedMessage;
+use revoq_proto::v1::{self, StoredMessage};
+use revoq_shard::query::{self, Resumed, Retained, Waiting};
+use revoq_shard::{Client, Position};
+
+use crate::error::Error;
+
+/// The maximum number of messages per page.
+const PAGE_MESSAGES_MAX: usize = 1_000;
+/// The size in bytes at which a reply is full.
+const PAGE_BYTES_MAX: usize = 1024 * 1024;
+/// The corresponding size for a session that is resumed by a broker node of an earlier release, which cannot
+/// request further pages.
+const UNPAGED_BYTES_MAX: usize = 20 * 1024 * 1024;
+/// The maximum number of queries for one page of retained messages, while none matches.
+const RETAINED_QUERIES_MAX: usize = 64;
+
+pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Result<v1::ResumeReply, Error> {
+    let v1::ResumeRequest { tenant, session, device, client_id, is_paged, after, .. } = request;
+    let session = Position(*session);
+    let stored = query::session(reader, &Client { tenant, device, id: client_id })?;
+    let stored = stored.filter(|stored| stored.number == session);
+    let stored = stored.ok_or_else(|| Error::NotFound { what: "session", value: client_id.clone() })?;
+    if !request.messages.is_empty() {
+        return Ok(v1::ResumeReply { messages: messages(reader, request)?, ..Default::default() });
+    }
+    let bytes_max = if *is_paged { PAGE_BYTES_MAX } else { UNPAGED_BYTES_MAX };
+    let (subscriptions, has_more) = query::subscriptions(reader, (tenant, session), after, bytes_max)?;
+    let mut reply = v1::ResumeReply {
+        next: subscriptions.last().filter(|_| has_more).map(|last| last.filter.clone()).unwrap_or_default(),
+        subscriptions: subscriptions.into_iter().map(subscription).collect(),
+        streams_opened: stored.streams_opened,
+        ..Default::default()
+    };
+    let is_complete = !after.is_empty() || add_in_flight(reader, (tenant, session), bytes_max, &mut reply)?;
+    if !is_paged && (has_more || !is_complete) {
+        let why = "the session is too large for this broker node to resume: upgrade the node";
+        return Err(Error::Precondition(why.to_owned()));
+    }
+    Ok(reply)
+}
+
+/// Adds all exchanges to a reply, with as many of their messages as fit. Returns whether all did.
+fn add_in_flight(
+    reader: &StateReader,
+    (tenant, session): (&str, Position),
+    bytes_max: usize,
+    reply: &mut v1::ResumeReply,
+) -> Result<bool, Error> {
+    let Resumed { received, exchanges, floor, .. } = query::in_flight(reader, tenant, session)?;
+    (reply.received, reply.floor) = (received.into_iter().map(u32::from).collect(), floor.0);
+    let (mut bytes, mut is_complete) = (reply.encoded_len(), true);
+    for revoq_shard::Exchange { packet_id, message, is_at_least_once } in exchanges {
+        let message = match message {
+            Some(position) if bytes >= bytes_max => {
+                is_complete = false;
+                Some(reference(position))
+            }
+            Some(position) => query::message(reader, tenant, position)?.map(stored_message),
+            None => None,
+        };
+        bytes += message.as_ref().map_or(0, StoredMessage::encoded_len);
+        // If a message is gone, PUBREL frees its identifier whether or not the client has it. QoS 1 has no PUBREL.
+        if message.is_some() || !is_at_least_once {
+            reply.exchanges.push(Exchange { packet_id: packet_id.into(), message, is_at_least_once });
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Reads the first of the requested in-flight messages.
+fn messages(reader: &StateReader, request: &v1::ResumeRequest) -> Result<Vec<StoredMessage>, Error> {
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    for position in request.messages.iter().copied().map(Position) {
+        let message = query::message(reader, &request.tenant, position)?;
+        let message = message.map_or_else(|| reference(position), stored_message);
+        bytes += message.encoded_len();
+        messages.push(message);
+        if bytes >= PAGE_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(messages)
+}
+
+fn subscription(
+    query::Subscription { filter, number, terms, reads_after }: query::Subscription,
+) -> Subscription {
+    Subscription { filter, queue: number.unwrap_or_default().0, terms: terms.into(), reads_after }
+}
+
+/// Names a message without its contents.
+fn reference(position: Position) -> StoredMessage {
+    StoredMessage { position: position.0, ..StoredMessage::default() }
+}
+
+fn stored_message(waiting: Waiting) -> StoredMessage {
+    let Waiting { position, publisher, filters, message, is_retained } = waiting;
+    let queues = filters.into_iter().map(|filter| filter.0).collect();
+    StoredMessage {
+        position: position.0,
+        publisher: publisher.0,
+        queues,
+        message: message.into(),
+        is_retained,
+    }
+}
+
+pub(super) fn pages(reader: &StateReader, request: &v1::PagesRequest) -> Result<v1::PagesReply, Error> {
+    let (mut pages, mut bytes) = (Vec::with_capacity(request.pages.len()), 0);
+    for request in &request.pages {
+        let next = if bytes < PAGE_BYTES_MAX {
+            page(reader, request)?
+        } else {
+            v1::PageReply { messages: Vec::new(), until: request.after }
+        };
+        bytes += next.encoded_len();
+        pages.push(next);
+    }
+    Ok(v1::PagesReply { pages })
+}
+
+fn page(reader: &StateReader, request: &v1::PageRequest) -> Result<v1::PageReply, Error> {
+    let v1::PageRequest { tenant, session, after, messages_max, bytes_max, .. } = request;
+    let most = (at_most(*messages_max, PAGE_MESSAGES_MAX), at_most(*bytes_max, PAGE_BYTES_MAX));
+    let session = (tenant.as_str(), Position(*session));
+    let page = query::page(reader, session, Position(*after), reader.applied(), most)?;
+    let messages = page.messages.into_iter().map(stored_message).collect();
+    Ok(v1::PageReply { messages, until: page.until.0 })
+}
+
+/// A `wanted` of 0 selects the maximum.
+fn at_most(wanted: u32, most: usize) -> usize {
+    match usize::try_from(wanted) {
+        Ok(0) | Err(_) => most,
+        Ok(wanted) => wanted.min(most),
+    }
+}
+
+pub(super) fn retained(
+    reader: &StateReader,
+    request: &v1::RetainedRequest,
+) -> Result<v1::RetainedReply, Error> {
+    let v1::RetainedRequest { tenant, filter, after, messages_max, .. } = request;
+    let filter = filter.parse::<TopicFilter>();
+    let filter =
+        filter.map_err(|_| Error::invalid("filter", &request.filter, "it must be a topic filter"))?;
+    let next = Some(after).filter(|after| !after.is_empty()).map(|after| after.parse::<Topic>()).transpose();
+    let mut next = next.map_err(|_| Error::invalid("after", after, "it must be the topic of a reply"))?;
+    let (limit, mut found) = (at_most(*messages_max, PAGE_MESSAGES_MAX), Vec::new());
+    for _ in 0..RETAINED_QUERIES_MAX {
+        (found, next) = query::retained(reader, tenant, &filter, next.as_ref(), limit)?;
+        if !found.is_empty() || next.is_none() {
+            break;
+        }
+    }
+    let message = |Retained { position, message, .. }| RetainedMessage {
+        position: position.0,
+        message: message.into(),
+    };
+    Ok(v1::RetainedReply {
+        messages: found.into_iter().map(message).collect(),
+        next: next.as_ref().map(ToString::to_string).unwrap_or_default(),
+        at: Position::end_of(reader.applied()).0,
+    })
+}

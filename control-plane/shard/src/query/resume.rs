@@ -1,0 +1,65 @@
+//! Reads the state that a broker node needs to resume a persistent session.
+
+use revoq_rows::{ReadError, Reader, decode_row, prefix};
+
+use super::pages::scan_page;
+use super::{Resumed, Subscription, each_below, row};
+use crate::records::{ProgressRow, SubscriptionRow};
+use crate::{Position, keys};
+
+/// Returns the whole state of a session.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn resumed(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Resumed, ReadError> {
+    let (subscriptions, _) = subscriptions(reader, (tenant, session), "", usize::MAX)?;
+    Ok(Resumed { subscriptions, ..in_flight(reader, tenant, session)? })
+}
+
+/// Returns the state of a session without its subscriptions. The range of packet identifiers bounds its size.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn in_flight(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Resumed, ReadError> {
+    let mut resumed = Resumed::default();
+    each_below(reader, keys::all_received(tenant, session), |key, _| {
+        resumed.received.extend(key.last_chunk().map(|bytes| u16::from_be_bytes(*bytes)));
+        Ok(true)
+    })?;
+    if let Some(progress) = row::<ProgressRow>(reader, &keys::progress(tenant, session))? {
+        (resumed.exchanges, resumed.floor) = (progress.exchanges, progress.floor);
+    }
+    Ok(resumed)
+}
+
+/// Returns a session's subscriptions after the filter `after`, up to the one that brings them to `bytes_max`,
+/// and whether that limit was reached.
+///
+/// # Errors
+/// Fails if a row cannot be read.
+pub fn subscriptions(
+    reader: &dyn Reader,
+    (tenant, session): (&str, Position),
+    after: &str,
+    bytes_max: usize,
+) -> Result<(Vec<Subscription>, bool), ReadError> {
+    let (below, to) = prefix(keys::subscriptions(tenant, session));
+    let (mut found, mut bytes) = (Vec::<Subscription>::new(), 0);
+    loop {
+        let after = found.last().map_or(after, |last| last.filter.as_str());
+        let from = [&below[..], after.as_bytes(), &[0]].concat();
+        let rows = scan_page(reader, &from, &to, usize::MAX)?;
+        if rows.is_empty() {
+            return Ok((found, false));
+        }
+        for (key, row) in rows {
+            let SubscriptionRow { terms, filter: number, reads_after, .. } = decode_row(&key, &row)?;
+            let filter = String::from_utf8_lossy(&key[below.len()..]).into_owned();
+            found.push(Subscription { filter, number, terms, reads_after });
+            bytes += key.len() + row.len();
+            if bytes >= bytes_max {
+                return Ok((found, true));
+            }
+        }
+    }
+}

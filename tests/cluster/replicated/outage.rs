@@ -1,0 +1,229 @@
+//! Broker nodes that keep running while the message log is unavailable, restored or replaced.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use revoq_mqtt::{Ack, Packet, PacketId, Publish, QoS, ReasonCode};
+use revoq_tests::{Client, Device, End, Fleet, Plan, Refused, fleet, mqtt, until};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+use super::{LED_WITHIN, QUIET, come, lasting, next, nothing_more, retain, retained};
+
+const AVAILABLE: &str = "revoq_broker_message_log_available";
+const WITHHELD: &str = "revoq_broker_withheld_acknowledgements";
+
+/// Broker nodes keep their sessions, and accept new ones, for longer than the test takes.
+fn plan(lease: &'static str) -> Plan {
+    let settings =
+        vec![("sessions", "replicated"), ("lease", lease), ("stale_grace", "1h"), ("stale_new", "serve")];
+    Plan { replicas: 1, brokers: 1, settings, ..Plan::default() }
+}
+
+async fn until_metric(fleet: &Fleet, name: &str, value: f64) -> Result<()> {
+    let has_value = || async { Ok((fleet.metric(0, name, "").await? == value).then_some(())) };
+    until(&format!("{name} is {value}"), LED_WITHIN, has_value).await
+}
+
+async fn publish(client: &mut Client, topic: &str, payload: &str, qos: QoS) -> Result<()> {
+    let packet_id = PacketId::new(u16::from(qos as u8));
+    let Packet::Publish(publish) = mqtt::message(topic, payload, packet_id)? else { bail!("no PUBLISH") };
+    Ok(client.send(&Packet::Publish(Publish { qos, ..publish })).await?)
+}
+
+async fn acknowledgement(client: &mut Client) -> Result<Ack> {
+    match client.receive().await? {
+        Packet::PubAck(ack) | Packet::PubRec(ack) if !ack.reason.is_error() => Ok(ack),
+        other => bail!("expected an acknowledgement, received {other:?}"),
+    }
+}
+
+async fn is_silent(client: &mut Client) -> Result<()> {
+    let packet = timeout(QUIET, client.receive()).await;
+    ensure!(packet.is_err(), "received {packet:?}");
+    Ok(())
+}
+
+/// The clients that are connected when the replica stops.
+struct Clients {
+    device: Device,
+    publisher: Client,
+    clean: Client,
+    persistent: Client,
+}
+
+async fn stop_replica(fleet: &Fleet) -> Result<Clients> {
+    let device = fleet.issue("device").await?;
+    let (mut persistent, _) = come(fleet, 0, &device, "persistent").await?;
+    persistent.subscribe("stored").await?;
+    let mut clean = fleet.connect(0, &device, "clean").await?;
+    clean.subscribe("live").await?;
+    let mut publisher = fleet.connect(0, &device, "publisher").await?;
+    retain(&mut publisher, "state", "before").await?;
+    until_metric(fleet, AVAILABLE, 1.0).await?;
+    fleet.replica_process(0).kill().await?;
+    until_metric(fleet, AVAILABLE, 0.0).await?;
+    Ok(Clients { device, publisher, clean, persistent })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn within_the_lease_only_what_must_be_stored_waits() -> Result<()> {
+    let fleet = Fleet::start(plan("40s")).await?;
+    let Clients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
+    for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        publish(&mut publisher, "live", "delivered", qos).await?;
+        ensure!(next(&mut clean).await? == "delivered");
+        if qos > QoS::AtMostOnce {
+            acknowledgement(&mut publisher).await?;
+        }
+    }
+    publish(&mut publisher, "stored", "withheld", QoS::AtLeastOnce).await?;
+    until_metric(&fleet, WITHHELD, 1.0).await?;
+    is_silent(&mut publisher).await?;
+    nothing_more(&mut persistent).await?;
+    let (is_ready, text) = fleet.readiness(0).await?;
+    ensure!(is_ready && text.contains("the message log is unavailable (replica "), "{text}");
+    fleet.connect(0, &device, "new").await?.ping().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
+    let fleet = Fleet::start(plan("2s")).await?;
+    let Clients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
+    let is_logged = |text| fleet.broker_process(0).log().contains(text).then_some(());
+    // It is logged once the outage has lasted for a lease.
+    until("the log names the outage", LED_WITHIN, || async {
+        Ok(is_logged("the message log is unavailable"))
+    })
+    .await?;
+    for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        publish(&mut publisher, "live", "delivered", qos).await?;
+        ensure!(next(&mut clean).await? == "delivered", "{qos:?}");
+    }
+    publish(&mut publisher, "stored", "not stored", QoS::AtMostOnce).await?;
+    ensure!(next(&mut persistent).await? == "not stored");
+    publisher.publish("stored", "queued").await?;
+    let mut new = fleet.connect(0, &device, "new").await?;
+    new.subscribe("state").await?;
+    publisher.send(&retained("live", "retained")?).await?;
+    until_metric(&fleet, WITHHELD, 4.0).await?;
+    for client in [&mut publisher, &mut clean, &mut persistent, &mut new] {
+        is_silent(client).await?;
+    }
+    let attempt =
+        Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, lasting("other")?).await?;
+    ensure!(matches!(attempt, Err(Refused::ConnAck(ReasonCode::ServerUnavailable))), "a persistent session");
+
+    fleet.start_replica(0).await?;
+    until_metric(&fleet, AVAILABLE, 1.0).await?;
+    for _ in 0..4 {
+        acknowledgement(&mut publisher).await?;
+    }
+    for (client, expected) in [(&mut persistent, "queued"), (&mut clean, "retained"), (&mut new, "before")] {
+        ensure!(next(client).await? == expected, "{expected}");
+    }
+    until_metric(&fleet, WITHHELD, 0.0).await?;
+    until("the log names its end", LED_WITHIN, || async { Ok(is_logged("is available again")) }).await
+}
+
+/// Gives the broker node state that the log is about to lose, and returns the clients that hold it.
+async fn diverge(fleet: &Fleet, device: &Device) -> Result<[Client; 2]> {
+    let (mut persistent, _) = come(fleet, 0, device, "persistent").await?;
+    persistent.subscribe("lost").await?;
+    let mut clean = fleet.connect(0, device, "clean").await?;
+    // The node remembers the position of the last retained message. The log will be far behind it.
+    for number in 0..100 {
+        retain(&mut clean, "counter", &number.to_string()).await?;
+    }
+    Ok([persistent, clean])
+}
+
+/// Checks that the node, without a restart, disconnects these idle clients and serves new ones.
+async fn recovers(fleet: &Fleet, device: &Device, stale: [Client; 2], is_restored: bool) -> Result<()> {
+    let cut = || async {
+        let cut = fleet.metric(0, "revoq_broker_gates_shut_total", "log_replaced").await?;
+        Ok((cut >= 2.0).then_some(()))
+    };
+    until("the clients are disconnected", LED_WITHIN, cut).await?;
+    for client in stale {
+        let end = client.ended().await?;
+        ensure!(end == End::Disconnect(ReasonCode::UseAnotherServer), "{end:?}");
+    }
+    until_metric(fleet, AVAILABLE, 1.0).await?;
+    let (mut persistent, present) = come(fleet, 0, device, "persistent").await?;
+    ensure!(present == is_restored, "Session Present is {present}");
+    if !present {
+        persistent.subscribe("news").await?;
+    }
+    let mut publisher = fleet.connect(0, device, "clean").await?;
+    publisher.publish_acknowledged("news", "after").await?;
+    ensure!(next(&mut persistent).await? == "after");
+    retain(&mut publisher, "state", "after").await?;
+    publisher.subscribe("state").await?;
+    ensure!(next(&mut publisher).await? == "after", "retained messages are read");
+    Ok(())
+}
+
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    ensure!(std::process::Command::new("cp").arg("-a").args([from, to]).status()?.success());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_node_recovers_from_an_older_message_log() -> Result<()> {
+    let fleet = Fleet::start(plan("2s")).await?;
+    let device = fleet.issue("device").await?;
+    come(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
+    let (log, older) = (fleet.data(0).join("messages"), fleet.folder().join("older"));
+    fleet.replica_process(0).terminate(Duration::from_secs(60)).await?;
+    until_metric(&fleet, AVAILABLE, 0.0).await?;
+    copy(&log, &older)?;
+    fleet.start_replica(0).await?;
+    until_metric(&fleet, AVAILABLE, 1.0).await?;
+    let stale = diverge(&fleet, &device).await?;
+    fleet.replica_process(0).kill().await?;
+    std::fs::remove_dir_all(&log)?;
+    copy(&older, &log)?;
+    fleet.start_replica(0).await?;
+    recovers(&fleet, &device, stale, true).await
+}
+
+async fn recovers_from_a_restore(flags: &[&str]) -> Result<()> {
+    let fleet = Fleet::start(Plan { is_told: true, ..plan("2s") }).await?;
+    let device = fleet.issue("device").await?;
+    come(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
+    let directory = TempDir::new()?;
+    let path = directory.path().to_str().context("a path in UTF-8")?;
+    let endpoint = fleet.replica(0).to_string();
+    let mut backup =
+        fleet.revoqctl_command(&["--endpoint", &endpoint, "cluster", "backup", "--keep", "1", path])?;
+    backup.args(flags).env("REVOQ_CONTEXT", "/nowhere").env("REVOQ_CONTROL_SECRET", fleet::SECRET);
+    let output = backup.output().await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let mut files = std::fs::read_dir(path)?.flatten().map(|entry| entry.path().display().to_string());
+    let file = files.find(|file| file.contains(".backup")).context("a backup")?;
+
+    let stale = diverge(&fleet, &device).await?;
+    fleet.replica_process(0).kill().await?;
+    std::fs::remove_dir_all(fleet.data(0))?;
+    fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &file)]).await?;
+    let context = fleet.data(0).display().to_string();
+    until("the audit log is replayed", LED_WITHIN, || async {
+        let done = fleet.revoqctl(&["--context", &context, "audit", "replay", path, "--finish"]).await?;
+        Ok((done.code == 0).then_some(()))
+    })
+    .await?;
+    fleet.wait_ready().await?;
+    recovers(&fleet, &device, stale, !flags.is_empty()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_node_recovers_from_a_restore_without_messages() -> Result<()> {
+    recovers_from_a_restore(&[]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broker_node_recovers_from_a_restore_with_messages() -> Result<()> {
+    recovers_from_a_restore(&["--messages"]).await
+}
