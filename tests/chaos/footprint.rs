@@ -7,8 +7,10 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use revoq_mqtt::{Connect, Packet, PacketId, Version};
+use revoq_tests::access::{AUTHORITY, issue};
 use revoq_tests::mqtt::message;
-use revoq_tests::{Client, Device, Fleet, Plan, until};
+use revoq_tests::released::SECOND;
+use revoq_tests::{Client, Device, Fleet, Host, Plan, Released, until};
 
 use crate::support::{long, rounds};
 
@@ -108,6 +110,17 @@ async fn overwriting_a_retained_message_does_not_fill_the_disk() -> Result<()> {
     until("the metric shows a short log", SETTLES_WITHIN, short).await
 }
 
+/// Returns the number of snapshots of `group` that replica `n` has counted with `outcome`.
+async fn snapshots(fleet: &Fleet, n: usize, group: &str, outcome: &str) -> Result<u64> {
+    let series = format!("revoq_control_raft_snapshots_total{{group=\"{group}\",outcome=\"{outcome}\"}} ");
+    let metrics = fleet.replica_metrics(n).await?;
+    Ok(metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(&series))
+        .with_context(|| series.clone())?
+        .parse()?)
+}
+
 async fn resume(fleet: &Fleet, device: &Device) -> Result<Client> {
     let mut connect = Connect::new(Version::V5, "backend".parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
@@ -137,9 +150,9 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
     }
     let leader = caught_up(&fleet).await?;
     fleet.wait_ready().await?;
-    let metrics = fleet.replica_metrics(replaced).await?;
-    let one_snapshot = "revoq_control_raft_snapshots_total{group=\"messages\",outcome=\"received\"} 1\n";
-    ensure!(metrics.contains(one_snapshot), "{metrics}");
+    let received = snapshots(&fleet, replaced, "messages", "received").await?;
+    // A second snapshot follows if the leader changes meanwhile.
+    ensure!((1..=2).contains(&received), "{received} snapshots");
     let live = (0..total).map(bytes).sum::<usize>() as u64;
     within_limits(&fleet, 2 * live + 1024 * MIB).await?;
 
@@ -151,4 +164,36 @@ async fn a_replica_is_replaced_under_a_backlog_in_bounded_memory() -> Result<()>
         ensure!(backend.next_message().await?.payload == payload(n, bytes(n)), "message {n} differs");
     }
     within_limits(&fleet, 1024 * MIB).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshots_are_exchanged_with_the_previous_release() -> Result<()> {
+    const NEW: usize = 2;
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let programs = [0, 1].map(|n| (Host::Replica(n), released.path("revoq-control"))).to_vec();
+    let replica_environment = vec![("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "5")];
+    let fleet = Fleet::start(Plan { brokers: 0, programs, replica_environment, ..Plan::default() }).await?;
+    let write = async |round: usize| {
+        for n in 0..30 {
+            let (device, leader) = (format!("device-{round}-{n}"), fleet.leader().await?);
+            let issued =
+                || async { Ok(issue(fleet.channel(leader)?, "default", AUTHORITY, &device).await.ok()) };
+            until("a certificate is issued", SETTLES_WITHIN, issued).await?;
+        }
+        anyhow::Ok(())
+    };
+    fleet.replica_process(NEW).kill().await?;
+    write(0).await?;
+    fleet.start_replica(NEW).await?;
+    fleet.agreed(SETTLES_WITHIN).await?;
+    ensure!(snapshots(&fleet, NEW, "credentials", "received").await? > 0);
+
+    fleet.replica_process(1).kill().await?;
+    write(1).await?;
+    // Of the two that then run, only the new replica has the log to become the leader.
+    fleet.replica_process(0).kill().await?;
+    fleet.start_replica(1).await?;
+    fleet.agreed(SETTLES_WITHIN).await?;
+    let sent = || async { Ok((snapshots(&fleet, NEW, "credentials", "sent").await? > 0).then_some(())) };
+    until("the snapshot is counted", SETTLES_WITHIN, sent).await
 }

@@ -6,16 +6,19 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::state::SharedState;
 
+/// The minimum time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until the state is dropped.
-pub(crate) async fn run_reclaim(state: Weak<SharedState>) {
-    loop {
+/// Checks after startup and after entries were applied, until the state is dropped. An idle replica is not woken.
+pub(crate) async fn run_reclaim(state: Weak<SharedState>, mut applied: watch::Receiver<u64>) {
+    applied.mark_changed();
+    while applied.changed().await.is_ok() {
         sleep(INTERVAL).await;
         let Some(state) = state.upgrade() else { return };
         if state.freed_bytes() >= state.store.shared.tuning.file_bytes() {

@@ -142,7 +142,7 @@ impl Replica {
         address: SocketAddr,
     ) -> Result<Replica, Error> {
         let identity = data.identity()?;
-        let key_encryption_key = Arc::new(data.key_encryption_key()?);
+        let key = Arc::new(data.key_encryption_key()?);
         let metrics = Arc::new(Metrics::new());
         let tls = acceptor(config, &identity, &clock)?;
         let memory = MemoryBudget::of(&config.limits);
@@ -153,7 +153,7 @@ impl Replica {
             store: store.clone(),
             data: data.clone(),
             dial: MutualTls::new(identity),
-            seal: Arc::<KeyEncryptionKey>::clone(&key_encryption_key),
+            seal: Arc::<KeyEncryptionKey>::clone(&key),
             clock,
             counts: metrics.counts.clone(),
             feed: Feed::new(config.limits.changes_in_memory, RING_BYTES_MAX.min(memory.changes())),
@@ -162,7 +162,6 @@ impl Replica {
         let plane = Plane::start(basis).await?;
         let needed = config.replicas.as_ref().map_or(1, Roster::majority);
         let majority = Arc::new(Majority::new(data.clone(), needed));
-        let key = key_encryption_key;
         let access = Access::new(plane.clone(), majority.clone(), metrics.clone(), key.clone());
         let access = Arc::new(access);
         let operations = Operations::new(plane.clone(), access.clone(), key, metrics.clone());

@@ -107,9 +107,15 @@ async fn a_slow_replica_gets_a_snapshot_and_does_not_block_purging() -> Result<(
     wait_for_convergence(&replicas).await
 }
 
+/// Keeps no change rows, so that the state holds each value once, and keeps its leader on a busy machine.
+fn steady(node: u64) -> Config {
+    let (election_min, election_max) = (Duration::from_secs(10), Duration::from_secs(15));
+    Config { changes_kept: 1, election_min, election_max, ..by_bytes(node) }
+}
+
 /// Starts a single replica whose state is sixteen times as large as its log limit.
 async fn with_a_large_state(root: &std::path::Path) -> Result<Vec<Replica>> {
-    let replicas = cluster_with(root, 1, |node| Config { changes_kept: 1, ..by_bytes(node) }).await?;
+    let replicas = cluster_with(root, 1, steady).await?;
     // The machine scans the first three rows for every command, so keep those small.
     for key in ["a", "b", "c"] {
         replicas[0].propose(&format!("{key}=1")).await?;
@@ -122,8 +128,7 @@ async fn with_a_large_state(root: &std::path::Path) -> Result<Vec<Replica>> {
 async fn writes_during_a_slow_snapshot_do_not_cause_another() -> Result<()> {
     let root = tempfile::tempdir()?;
     let mut replicas = with_a_large_state(root.path()).await?;
-    let config = Config { changes_kept: 1, ..by_bytes(2) };
-    let replica = Replica::start(config, &root.path().join("2"), None).await?;
+    let replica = Replica::start(steady(2), &root.path().join("2"), None).await?;
     let address = proxy(replica.address.clone(), Arc::new(AtomicBool::new(true))).await?;
     let added = replicas[0].run(|group| async move { group.add_replica(2, &address).await });
     let written = async {
@@ -150,8 +155,7 @@ async fn the_log_is_retained_for_a_stopped_replica_up_to_half_the_state() -> Res
     let root = tempfile::tempdir()?;
     let mut replicas = with_a_large_state(root.path()).await?;
     for node in [2, 3] {
-        let config = Config { changes_kept: 1, ..by_bytes(node) };
-        let replica = Replica::start(config, &root.path().join(node.to_string()), None).await?;
+        let replica = Replica::start(steady(node), &root.path().join(node.to_string()), None).await?;
         let address = replica.address.clone();
         replicas[0].run(|group| async move { group.add_replica(node, &address).await }).await?;
         replicas.push(replica);
@@ -174,7 +178,7 @@ async fn the_log_is_retained_for_a_stopped_replica_up_to_half_the_state() -> Res
 #[tokio::test]
 async fn a_replica_that_applies_slowly_stops_appending() -> Result<()> {
     let root = tempfile::tempdir()?;
-    let replicas = cluster_with(root.path(), 3, by_bytes).await?;
+    let replicas = cluster_with(root.path(), 3, steady).await?;
     let at = leader(&replicas).await?;
     let slow = &replicas[(at + 1) % 3];
     slow.machine.paused.store(true, Ordering::Relaxed);
