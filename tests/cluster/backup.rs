@@ -143,11 +143,12 @@ async fn a_restored_cluster_lets_no_revoked_device_in() -> Result<()> {
     lose_everything(&fleet).await?;
     restore(&fleet, &made[0]).await?;
     let context = fleet.data(0).display().to_string();
-    let status = until("three replicas vote", RESTORES_WITHIN, || async {
-        let done = fleet.revoqctl(&["--context", &context, "cluster", "status"]).await?;
-        Ok((done.code == 0 && done.out.matches("follower").count() == 2).then_some(done.out))
+    until("three replicas vote", RESTORES_WITHIN, || async {
+        let nodes = fleet.status(0).await.map(|status| status.nodes).unwrap_or_default();
+        Ok((nodes.iter().filter(|node| node.status == "follower").count() == 2).then_some(()))
     })
     .await?;
+    let status = fleet.revoqctl_ok(&["--context", &context, "cluster", "status"]).await?;
     ensure!(status.contains("revoqctl audit replay"), "it says what to do: {status}");
     ensure!(!fleet.replica_ready(0).await && !gets_in(&fleet, &kept).await, "nobody gets in yet");
     let early = fleet.revoqctl(&["device", "create", "early"]).await?;
@@ -156,8 +157,11 @@ async fn a_restored_cluster_lets_no_revoked_device_in() -> Result<()> {
     let done = fleet.revoqctl_ok(&["--context", &context, "audit", "replay", path, "--finish"]).await?;
     ensure!(done.contains("devices are let in"), "{done}");
     fleet.wait_ready().await?;
-    for (device, is_let_in) in [(&kept, true), (&new, true), (&revoked, false), (&new_and_revoked, false)] {
-        ensure!(gets_in(&fleet, device).await == is_let_in, "{}", device.name);
+    for device in [&kept, &new] {
+        resume(&fleet, device).await?;
+    }
+    for device in [&revoked, &new_and_revoked] {
+        ensure!(!gets_in(&fleet, device).await, "{} is accepted", device.name);
     }
     // A certificate that was issued after the backup can be cut like any other.
     fleet.revoqctl_ok(&["device", "suspend", "new", "--wait"]).await?;
