@@ -1,0 +1,137 @@
+//! Starts mosquitto and the broker under test.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use revoq_broker::ListenerKind;
+use revoq_tests::Lab;
+use tempfile::NamedTempFile;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+const MOSQUITTO: &str = "/usr/sbin/mosquitto";
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Another process can take the chosen port before mosquitto binds it.
+const START_ATTEMPTS: usize = 5;
+
+/// The broker under test.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Target {
+    /// A second mosquitto, with these additional configuration lines.
+    Mosquitto(&'static str),
+    /// One broker node with `sessions = node`.
+    Node,
+    /// One broker node and one replica with default settings.
+    Single,
+    /// Three broker nodes and one replica with default settings.
+    Cluster,
+}
+
+impl Target {
+    /// The target that `REVOQ_DIFFERENTIAL_TARGET` names, or else this one.
+    pub(crate) fn or_from_environment(self) -> Result<Target> {
+        Ok(match std::env::var("REVOQ_DIFFERENTIAL_TARGET").ok().as_deref() {
+            None => self,
+            Some("mosquitto") => Target::Mosquitto(""),
+            Some("node") => Target::Node,
+            Some("single") => Target::Single,
+            Some("cluster") => Target::Cluster,
+            Some(other) => {
+                bail!("REVOQ_DIFFERENTIAL_TARGET is {other:?}; use mosquitto, node, single or cluster")
+            }
+        })
+    }
+}
+
+pub(crate) struct Endpoint {
+    nodes: Vec<SocketAddr>,
+    pub(crate) is_mosquitto: bool,
+}
+
+impl Endpoint {
+    pub(crate) fn address(&self, node: usize) -> SocketAddr {
+        self.nodes[node % self.nodes.len()]
+    }
+}
+
+pub(crate) struct Broker {
+    pub(crate) target: Target,
+    pub(crate) endpoint: Endpoint,
+    server: Server,
+}
+
+enum Server {
+    Mosquitto(Box<Child>),
+    Revoq(Box<Lab>),
+}
+
+impl Broker {
+    pub(crate) async fn start(target: Target) -> Result<Broker> {
+        match target {
+            Target::Mosquitto(options) => timeout(START_TIMEOUT, start_mosquitto(options)).await?,
+            Target::Node => start_revoq(target, 1, "node").await,
+            Target::Single => start_revoq(target, 1, "replicated").await,
+            Target::Cluster => start_revoq(target, 3, "replicated").await,
+        }
+    }
+
+    pub(crate) async fn stop(self) -> Result<()> {
+        match self.server {
+            Server::Mosquitto(mut child) => child.kill().await?,
+            Server::Revoq(lab) => lab.cluster.shutdown().await,
+        }
+        Ok(())
+    }
+}
+
+async fn start_revoq(target: Target, nodes: usize, sessions: &str) -> Result<Broker> {
+    let lab = Box::pin(Lab::start(1, nodes)).await?;
+    lab.set("sessions", sessions).await?;
+    lab.set("client_certificate", "optional").await?;
+    lab.wait_linked().await?;
+    let nodes = (0..nodes).map(|node| lab.address(node, ListenerKind::Tcp)).collect::<Result<_>>()?;
+    Ok(Broker {
+        target,
+        endpoint: Endpoint { nodes, is_mosquitto: false },
+        server: Server::Revoq(Box::new(lab)),
+    })
+}
+
+async fn start_mosquitto(options: &'static str) -> Result<Broker> {
+    let mut log = Vec::new();
+    for _ in 0..START_ATTEMPTS {
+        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+        let config = NamedTempFile::new()?;
+        std::fs::write(&config, configuration(address.port(), options))?;
+        let mut command = Command::new(MOSQUITTO);
+        command.arg("-c").arg(config.path()).stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+        let mut child =
+            command.spawn().with_context(|| format!("{MOSQUITTO} did not start; run tests/run"))?;
+        let mut lines = BufReader::new(child.stderr.take().context("stderr is piped")?).lines();
+        while let Some(line) = lines.next_line().await? {
+            if line.ends_with(" running") {
+                // A full pipe would block mosquitto.
+                tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
+                let endpoint = Endpoint { nodes: vec![address], is_mosquitto: true };
+                return Ok(Broker {
+                    target: Target::Mosquitto(options),
+                    endpoint,
+                    server: Server::Mosquitto(Box::new(child)),
+                });
+            }
+            log.push(line);
+        }
+    }
+    bail!("mosquitto exited:\n{}", log.join("\n"))
+}
+
+/// No script reaches these limits.
+fn configuration(port: u16, options: &str) -> String {
+    format!(
+        "user root\nlog_dest stderr\nconnection_messages false\nallow_anonymous true\nset_tcp_nodelay true\n\
+         max_inflight_messages 1024\nmax_queued_messages 100000\n{options}\nlistener {port} 127.0.0.1\n"
+    )
+}

@@ -1,0 +1,270 @@
+//! Runs a script against one broker.
+//!
+//! Timing is never evidence. A timeout only ends a run that has failed, and `sync` uses these barriers:
+//!
+//! 1. Every client awaits its responses, and every connection that was taken over must close.
+//! 2. Every client waits for as many messages as it received from mosquitto. This covers wills, which no packet of
+//!    their client can follow. The client `observer` subscribes to all will topics, so that each will has a witness.
+//!    mosquitto needs no such wait: it has one thread, and publishes a will when it closes the socket.
+//! 3. Every client that has sent anything publishes a *sentinel* at each QoS, and all connected clients wait for all
+//!    sentinels. Any surplus message arrives before them. A connection that ends earlier sends its sentinels last.
+//!
+//! `elapse` reads the broker's own clock, by waiting for a delayed will.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use revoq_mqtt::QoS;
+use tokio::time::timeout;
+
+use crate::allowed;
+use crate::brokers::Endpoint;
+use crate::client::Client;
+use crate::packets::{Namespace, SENTINEL_TOPIC};
+use crate::script::{Action, Close, Kind, LONG_S, Login, Message, SHORT_S, Script, WILL_TOPICS};
+use crate::socket::Socket;
+use crate::transcript::{Observations, Phase, Transcript};
+
+const OBSERVER: &str = "observer";
+/// The will delay that `elapse` waits for. The margin covers timers with a resolution of one second.
+const ELAPSE_S: u32 = SHORT_S + 2;
+
+/// Runs the script, followed by `sync`. `expected` is mosquitto's transcript, unless this run produces it.
+pub(crate) async fn run(
+    script: &Script,
+    endpoint: &Endpoint,
+    expected: Option<&Transcript>,
+    step_timeout: Duration,
+) -> Transcript {
+    let mut runner = Runner {
+        endpoint,
+        expected,
+        namespace: Namespace::unique(),
+        clients: BTreeMap::new(),
+        superseded: Vec::new(),
+        last_sentinels: Vec::new(),
+        sentinels_sent: 0,
+        phases: Vec::new(),
+    };
+    let error = runner.run(script, step_timeout).await.err().map(|error| format!("{error:#}"));
+    if error.is_some() {
+        runner.record_phase();
+    }
+    Transcript { phases: runner.phases, error }
+}
+
+struct Runner<'a> {
+    endpoint: &'a Endpoint,
+    expected: Option<&'a Transcript>,
+    namespace: Namespace,
+    clients: BTreeMap<String, Client>,
+    /// Connections that were taken over, which the broker must close.
+    superseded: Vec<Socket>,
+    /// The sentinels of connections that have ended, which only the observer waits for.
+    last_sentinels: Vec<String>,
+    sentinels_sent: usize,
+    phases: Vec<Phase>,
+}
+
+impl Runner<'_> {
+    async fn run(&mut self, script: &Script, limit: Duration) -> Result<()> {
+        within(limit, self.start_observer()).await.context("connecting the observer")?;
+        for (index, step) in script.0.iter().enumerate() {
+            let result = match &step.kind {
+                Kind::Sync => within(limit, self.sync()).await,
+                Kind::Elapse => {
+                    within(limit + Duration::from_secs(u64::from(ELAPSE_S) + 1), self.elapse()).await
+                }
+                Kind::Client(name, action) => {
+                    let next = script.0.get(index + 1).map(|next| &next.kind);
+                    let is_pipelined = matches!(next, Some(Kind::Client(next, _)) if next == name);
+                    within(limit, self.act(name, action, is_pipelined)).await
+                }
+            };
+            result.with_context(|| format!("step {} ({})", index + 1, step.text))?;
+        }
+        within(limit, self.sync()).await.context("the final sync")
+    }
+
+    fn client(&mut self, name: &str) -> &mut Client {
+        self.clients.entry(name.to_owned()).or_insert_with(|| Client::new(name, self.namespace))
+    }
+
+    fn connected(&mut self) -> impl Iterator<Item = (&String, &mut Client)> {
+        self.clients.iter_mut().filter(|(_, client)| client.connection.is_some())
+    }
+
+    async fn start_observer(&mut self) -> Result<()> {
+        self.connect(OBSERVER, &Login::clean(0)).await?;
+        self.client(OBSERVER).watch(&format!("{WILL_TOPICS}#"))?;
+        self.subscribe_to_sentinels().await
+    }
+
+    async fn act(&mut self, name: &str, action: &Action, is_pipelined: bool) -> Result<()> {
+        match action {
+            Action::Connect(login) => self.connect(name, login).await?,
+            Action::Publish(message) => self.publish(name, message).await?,
+            Action::Subscribe(subscription) => self.client(name).subscribe(subscription)?,
+            Action::Unsubscribe(filter) => self.client(name).unsubscribe(filter)?,
+            Action::Await => self.client(name).await_responses().await?,
+            Action::Receive(payload) => {
+                let suffix = format!(":{payload}");
+                let has_it = |seen: &Observations| {
+                    seen.deliveries.iter().any(|one| one.content.payload.ends_with(&suffix))
+                };
+                self.client(name).until(|client| has_it(&client.observations)).await?;
+            }
+            Action::Hold(hold) => self.client(name).connected()?.hold = Some(*hold),
+            Action::Close(close) => {
+                self.send_last_sentinels(name).await?;
+                self.client(name).close(*close).await?;
+            }
+            Action::Abandon { node } => self.abandon(name, &Login::clean(*node)).await?,
+        }
+        if let Some(connection) = &mut self.client(name).connection {
+            connection.is_active |=
+                matches!(action, Action::Publish(_) | Action::Subscribe(_) | Action::Unsubscribe(_));
+            if !is_pipelined {
+                connection.socket.flush().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn connect(&mut self, name: &str, login: &Login) -> Result<()> {
+        if let Some(previous) = self.client(name).connection.as_ref().map(|previous| previous.login.clone()) {
+            self.send_last_sentinels(name).await?;
+            if allowed::must_drop_before_takeover(self.endpoint.is_mosquitto, &previous, login) {
+                self.client(name).close(Close::Drop).await?;
+            } else {
+                // Otherwise the new CONNECT would race with packets on the previous connection.
+                self.client(name).ping().await?;
+            }
+        }
+        let address = self.endpoint.address(login.node);
+        let previous = self.client(name).connect(address, login).await?;
+        self.superseded.extend(previous);
+        Ok(())
+    }
+
+    /// Waits for the broker's close. Before that, even a single broker may read two CONNECTs in either order.
+    async fn abandon(&mut self, name: &str, login: &Login) -> Result<()> {
+        let mut socket = Socket::open(self.endpoint.address(login.node), login.version).await?;
+        socket.queue(&self.namespace.connect(name, login)?)?;
+        socket.shutdown().await?;
+        socket.drain().await
+    }
+
+    async fn publish(&mut self, name: &str, message: &Message) -> Result<()> {
+        self.client(name).publish(message)?;
+        if message.qos == QoS::ExactlyOnce && allowed::must_complete_qos2(self.endpoint.is_mosquitto) {
+            self.client(name).complete().await?;
+        }
+        Ok(())
+    }
+
+    /// Queues a sentinel at each of these QoS levels, and returns their payloads as they will be received.
+    async fn send_sentinels(&mut self, name: &str, levels: &[QoS]) -> Result<Vec<String>> {
+        let mut payloads = Vec::new();
+        for qos in levels {
+            self.sentinels_sent += 1;
+            let message = Message::new(SENTINEL_TOPIC, &self.sentinels_sent.to_string(), *qos)?;
+            self.publish(name, &message).await?;
+            payloads.push(format!("{name}:{}", message.payload));
+        }
+        Ok(payloads)
+    }
+
+    async fn send_last_sentinels(&mut self, name: &str) -> Result<()> {
+        if self.client(name).connected()?.is_active {
+            let payloads = self.send_sentinels(name, &[QoS::AtMostOnce, QoS::AtLeastOnce]).await?;
+            self.last_sentinels.extend(payloads);
+        }
+        Ok(())
+    }
+
+    /// Subscribes the new connections to sentinels, and awaits the responses of all clients.
+    async fn subscribe_to_sentinels(&mut self) -> Result<()> {
+        for (name, client) in self.connected() {
+            let connection = client.connected()?;
+            if !connection.receives_sentinels {
+                (connection.receives_sentinels, connection.is_active) = (true, true);
+                client.watch(SENTINEL_TOPIC)?;
+            }
+            client.await_responses().await.with_context(|| format!("client {name}"))?;
+        }
+        Ok(())
+    }
+
+    async fn exchange_sentinels(&mut self) -> Result<()> {
+        let mut sentinels = Vec::new();
+        let names: Vec<String> = self.connected().map(|(name, _)| name.clone()).collect();
+        for name in &names {
+            // The observer's sentinels follow whatever mosquitto has published for a connection that ended.
+            if take(&mut self.client(name).connected()?.is_active) || name == OBSERVER {
+                let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+                sentinels.extend(self.send_sentinels(name, &levels).await?);
+                self.client(name).complete().await.with_context(|| format!("client {name}"))?;
+            }
+        }
+        for (name, client) in self.connected() {
+            let received =
+                client.until(|client| sentinels.iter().all(|one| client.sentinels.contains(one))).await;
+            received.with_context(|| format!("client {name}"))?;
+            client.complete().await.with_context(|| format!("client {name}"))?;
+        }
+        Ok(())
+    }
+
+    async fn await_ended_connections(&mut self) -> Result<()> {
+        for socket in take(&mut self.superseded) {
+            socket.drain().await?;
+        }
+        let sentinels = take(&mut self.last_sentinels);
+        self.client(OBSERVER)
+            .until(|observer| sentinels.iter().all(|one| observer.sentinels.contains(one)))
+            .await
+    }
+
+    async fn sync(&mut self) -> Result<()> {
+        self.subscribe_to_sentinels().await?;
+        self.await_ended_connections().await?;
+        if let Some(expected) = self.expected.and_then(|expected| expected.phases.get(self.phases.len())) {
+            for (name, client) in self.connected() {
+                let count = expected.get(name).map_or(0, |seen| seen.deliveries.len());
+                let received = client.until(|client| client.observations.deliveries.len() >= count).await;
+                received.with_context(|| format!("client {name}"))?;
+            }
+        }
+        self.exchange_sentinels().await?;
+        self.record_phase();
+        Ok(())
+    }
+
+    async fn elapse(&mut self) -> Result<()> {
+        self.subscribe_to_sentinels().await?;
+        self.await_ended_connections().await?;
+        self.exchange_sentinels().await?;
+        let name = format!("timer{}", self.phases.len());
+        let will = Some(Message::new(SENTINEL_TOPIC, "elapsed", QoS::AtLeastOnce)?);
+        self.connect(&name, &Login { expiry_s: LONG_S, will, will_delay_s: ELAPSE_S, ..Login::clean(0) })
+            .await?;
+        self.client(&name).close(Close::Drop).await?;
+        self.last_sentinels.push(format!("{name}:elapsed"));
+        self.sync().await
+    }
+
+    fn record_phase(&mut self) {
+        let phase = self.clients.iter_mut().map(|(name, client)| {
+            let Observations { responses, deliveries } = take(&mut client.observations);
+            (name.clone(), Observations { responses: allowed::responses(responses), deliveries })
+        });
+        self.phases.push(phase.collect());
+    }
+}
+
+async fn within(limit: Duration, step: impl Future<Output = Result<()>>) -> Result<()> {
+    timeout(limit, Box::pin(step)).await.ok().with_context(|| format!("not complete within {limit:?}"))?
+}

@@ -1,0 +1,258 @@
+//! Scripts and their text form.
+//!
+//! Steps are separated by newlines or semicolons. Topics and client names are local to one run of the script.
+//! Consecutive packets of a client are sent in one write, and nothing waits for a response unless a step says so.
+//!
+//! | Step | Meaning |
+//! |---|---|
+//! | `a connect [v3] [node=N] [resume] [expiry=S]` | CONNECT on a new socket, which is a takeover if `a` is connected. The defaults are MQTT 5.0 and a clean start |
+//! | `… [will=TOPIC:PAYLOAD] [will-qos=Q] [will-retain] [will-delay=S]` | The will of that CONNECT. Its topic must be under `status/` |
+//! | `a publish TOPIC PAYLOAD [qos=Q] [retain] [expiry=S] [properties]` | PUBLISH. The payload `-` is empty |
+//! | `a subscribe FILTER [qos=Q] [no-local] [as-published] [handling=H] [id=N]` | SUBSCRIBE |
+//! | `a unsubscribe FILTER` | UNSUBSCRIBE |
+//! | `a await` | Waits for the responses to all of `a`'s packets |
+//! | `a receive PAYLOAD` | Waits until `a` has received that message |
+//! | `a hold [pubcomp]` | This connection stops acknowledging deliveries, or withholds only PUBCOMP |
+//! | `a disconnect [will]` | DISCONNECT, optionally with reason 0x04 |
+//! | `a drop` | Closes the connection without DISCONNECT |
+//! | `a abandon [node=N]` | Sends a clean CONNECT and closes the connection without waiting for CONNACK |
+//! | `sync` | Waits until all earlier steps have taken effect, and records what each client has observed |
+//! | `elapse` | As `sync`, but also waits until all intervals of one second have passed |
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Context, Error, Result, bail, ensure};
+use revoq_mqtt::{QoS, RetainHandling, SubscribeOptions, Topic, TopicFilter, Version};
+
+/// The only interval that passes during a script, in seconds.
+pub(crate) const SHORT_S: u32 = 1;
+/// An interval that never passes during a script, in seconds.
+pub(crate) const LONG_S: u32 = 3600;
+/// The prefix of all will topics. The runner's own client, `observer`, subscribes to it.
+pub(crate) const WILL_TOPICS: &str = "status/";
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Script(pub(crate) Vec<Step>);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) text: String,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Kind {
+    Client(String, Action),
+    Sync,
+    Elapse,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    Connect(Login),
+    Publish(Message),
+    Subscribe(Subscription),
+    Unsubscribe(TopicFilter),
+    Await,
+    Receive(String),
+    Hold(Hold),
+    Close(Close),
+    Abandon { node: usize },
+}
+
+/// The acknowledgements that a connection withholds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hold {
+    All,
+    PubComp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Close {
+    Disconnect,
+    DisconnectWithWill,
+    Drop,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Login {
+    pub(crate) version: Version,
+    /// Taken modulo the number of nodes.
+    pub(crate) node: usize,
+    pub(crate) resume: bool,
+    pub(crate) expiry_s: u32,
+    pub(crate) will: Option<Message>,
+    pub(crate) will_delay_s: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Message {
+    pub(crate) topic: Topic,
+    pub(crate) payload: String,
+    pub(crate) qos: QoS,
+    pub(crate) retain: bool,
+    pub(crate) expiry_s: Option<u32>,
+    pub(crate) has_properties: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Subscription {
+    pub(crate) filter: TopicFilter,
+    pub(crate) options: SubscribeOptions,
+    pub(crate) id: Option<u32>,
+}
+
+impl Login {
+    /// A clean MQTT 5.0 session without a will.
+    pub(crate) fn clean(node: usize) -> Login {
+        Login { version: Version::V5, node, resume: false, expiry_s: 0, will: None, will_delay_s: 0 }
+    }
+
+    /// Whether the session outlives the connection.
+    pub(crate) fn is_persistent(&self) -> bool {
+        if self.version.is_v5() { self.expiry_s > 0 } else { self.resume }
+    }
+}
+
+impl Message {
+    pub(crate) fn new(topic: &str, payload: &str, qos: QoS) -> Result<Message> {
+        let payload = if payload == "-" { String::new() } else { payload.to_owned() };
+        Ok(Message {
+            topic: topic.parse()?,
+            payload,
+            qos,
+            retain: false,
+            expiry_s: None,
+            has_properties: false,
+        })
+    }
+}
+
+impl Subscription {
+    pub(crate) fn matches(&self, topic: &Topic) -> bool {
+        match self.filter.share() {
+            Some((_, filter)) => revoq_mqtt::matches(&filter, topic),
+            None => revoq_mqtt::matches(&self.filter, topic),
+        }
+    }
+}
+
+impl fmt::Display for Script {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|step| writeln!(f, "    {}", step.text))
+    }
+}
+
+impl FromStr for Script {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Script> {
+        let lines = text.split(['\n', ';']).filter(|line| !line.trim().is_empty());
+        lines
+            .map(|line| line.parse::<Step>().with_context(|| format!("in {line:?}")))
+            .collect::<Result<_>>()
+            .map(Script)
+    }
+}
+
+impl FromStr for Step {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Step> {
+        let mut words = Words(text.split_whitespace().collect());
+        let text = words.0.join(" ");
+        let kind = match words.positional()? {
+            "sync" => Kind::Sync,
+            "elapse" => Kind::Elapse,
+            client => Kind::Client(client.to_owned(), words.action()?),
+        };
+        ensure!(words.0.is_empty(), "unknown options {:?}", words.0);
+        Ok(Step { text, kind })
+    }
+}
+
+/// The words of a step that have not been parsed yet.
+struct Words<'a>(Vec<&'a str>);
+
+impl<'a> Words<'a> {
+    fn action(&mut self) -> Result<Action> {
+        Ok(match self.positional()? {
+            "connect" => Action::Connect(self.login()?),
+            "publish" => Action::Publish(self.message()?),
+            "subscribe" => Action::Subscribe(self.subscription()?),
+            "unsubscribe" => Action::Unsubscribe(self.positional()?.parse()?),
+            "await" => Action::Await,
+            "receive" => Action::Receive(self.positional()?.to_owned()),
+            "hold" => Action::Hold(if self.flag("pubcomp") { Hold::PubComp } else { Hold::All }),
+            "disconnect" if self.flag("will") => Action::Close(Close::DisconnectWithWill),
+            "disconnect" => Action::Close(Close::Disconnect),
+            "drop" => Action::Close(Close::Drop),
+            "abandon" => Action::Abandon { node: self.node()? },
+            other => bail!("unknown action {other:?}"),
+        })
+    }
+
+    fn login(&mut self) -> Result<Login> {
+        let mut login = Login::clean(self.node()?);
+        if self.flag("v3") {
+            login.version = Version::V311;
+        }
+        login.resume = self.flag("resume");
+        login.expiry_s = self.number("expiry")?.unwrap_or(0);
+        if let Some(will) = self.value("will") {
+            let (topic, payload) = will.split_once(':').context("a will is TOPIC:PAYLOAD")?;
+            let will = Message::new(topic, payload, self.qos("will-qos")?)?;
+            login.will = Some(Message { retain: self.flag("will-retain"), ..will });
+            login.will_delay_s = self.number("will-delay")?.unwrap_or(0);
+        }
+        Ok(login)
+    }
+
+    fn message(&mut self) -> Result<Message> {
+        let message = Message::new(self.positional()?, self.positional()?, self.qos("qos")?)?;
+        let (retain, has_properties) = (self.flag("retain"), self.flag("properties"));
+        Ok(Message { retain, has_properties, expiry_s: self.number("expiry")?, ..message })
+    }
+
+    fn subscription(&mut self) -> Result<Subscription> {
+        let filter = self.positional()?.parse()?;
+        let retain_handling = match self.number("handling")? {
+            None | Some(0) => RetainHandling::Send,
+            Some(1) => RetainHandling::SendIfNew,
+            Some(2) => RetainHandling::DoNotSend,
+            Some(other) => bail!("handling={other} is not 0, 1 or 2"),
+        };
+        let (no_local, retain_as_published) = (self.flag("no-local"), self.flag("as-published"));
+        let options =
+            SubscribeOptions { qos: self.qos("qos")?, no_local, retain_as_published, retain_handling };
+        Ok(Subscription { filter, options, id: self.number("id")? })
+    }
+
+    fn positional(&mut self) -> Result<&'a str> {
+        ensure!(!self.0.is_empty(), "a word is missing");
+        Ok(self.0.remove(0))
+    }
+
+    fn flag(&mut self, name: &str) -> bool {
+        self.0.iter().position(|word| *word == name).map(|index| self.0.remove(index)).is_some()
+    }
+
+    fn value(&mut self, name: &str) -> Option<&'a str> {
+        let prefix = format!("{name}=");
+        let index = self.0.iter().position(|word| word.starts_with(&prefix))?;
+        self.0.remove(index).strip_prefix(&prefix)
+    }
+
+    fn number(&mut self, name: &str) -> Result<Option<u32>> {
+        Ok(self.value(name).map(str::parse).transpose()?)
+    }
+
+    fn node(&mut self) -> Result<usize> {
+        Ok(usize::try_from(self.number("node")?.unwrap_or(0))?)
+    }
+
+    fn qos(&mut self, name: &str) -> Result<QoS> {
+        Ok(QoS::try_from(u8::try_from(self.number(name)?.unwrap_or(0))?)?)
+    }
+}
