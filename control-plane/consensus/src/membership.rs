@@ -64,6 +64,16 @@ impl<M: Machine> Group<M> {
         self.request_change(&MembershipChange::Remove { node }).await
     }
 
+    /// Removes these voters in one change, so that no intermediate set of voters needs a quorum. Must be called
+    /// on the leader.
+    ///
+    /// # Errors
+    /// Fails if no voter would remain, or as for [`Group::add_replicas`].
+    pub async fn remove_voters(&self, nodes: &[u64]) -> Result<(), Error> {
+        self.check_leader()?;
+        with_timeout(self.commit(ChangeMembers::RemoveVoters(nodes.iter().copied().collect()))).await
+    }
+
     async fn request_change(&self, change: &MembershipChange) -> Result<(), Error> {
         let payload = encode(change)?;
         let local = || self.change_local(change.clone());

@@ -21,11 +21,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Known(BTreeMap<u64, Vec<String>>);
 
 impl Known {
-    /// Whether it was heard of.
-    pub(crate) fn has_answered(&self, node: u64) -> bool {
-        self.0.contains_key(&node)
-    }
-
     /// Features that this program knows and the node does not.
     pub(crate) fn lacks(&self, node: u64) -> Vec<String> {
         let Some(known) = self.0.get(&node) else { return Vec::new() };

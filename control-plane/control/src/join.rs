@@ -124,7 +124,7 @@ async fn send(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1:
         match response.await {
             Ok(response) => return Ok(response.into_inner()),
             Err(status) if status.code() == Code::Unknown && Instant::now() < deadline => {
-                sleep(RETRY_PAUSE).await
+                sleep(RETRY_PAUSE).await;
             }
             Err(status) => return Err(Error::Join(status.message().to_owned())),
         }

@@ -96,6 +96,14 @@ async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) ->
     // The only voter has the only complete copy, so it stays until another replica is promoted.
     let is_removable =
         |member: &&Member| !(addresses.contains_key(&member.node) || (is_alone && member.voter));
+    // Removing voters one at a time could leave a quorum that depends on an unreachable one.
+    let leaving: Vec<u64> =
+        members.iter().filter(is_removable).filter(|member| member.voter).map(|member| member.node).collect();
+    if leaving.len() > 1 && leaving.len() < voters(&members) {
+        info!(replicas = ?leaving, "removing replicas from the membership");
+        group.remove_voters(&leaving).await?;
+        return Ok(false);
+    }
     if let Some(gone) = members.iter().find(is_removable) {
         info!(node = gone.node, "removing a replica from the membership");
         group.remove_replica(gone.node).await?;
@@ -114,7 +122,7 @@ async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) ->
         .map(|(node, address)| (*node, address.as_str()))
         .collect();
     // Two voters tolerate no failure, so a single voter gets two others at once, unless the cluster already depends on two.
-    let depends_on_two = plane.data.is_gathering() || voters(&plane.group.status().members) == 2;
+    let depends_on_two = plane.data.is_gathering() || voters(&plane.group.status().members) >= 2;
     let together = if is_alone && seats > 2 && !depends_on_two { 2 } else { 1 };
     if waiting.len() < together {
         return Ok(waiting.is_empty() && unwanted.is_empty());

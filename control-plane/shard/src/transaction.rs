@@ -12,6 +12,9 @@ use crate::keys;
 use crate::records::{Activity, ShapesRow, Sums};
 use crate::{Effect, PLACES, Position, Quota, Quotas, Rule};
 
+/// The message bytes that an entry may copy before further copying is left to later entries.
+const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
 pub(crate) struct Transaction<'a> {
     reader: &'a dyn Reader,
     pending: Pending,
@@ -26,6 +29,8 @@ pub(crate) struct Transaction<'a> {
     stored_quotas: Option<Quotas>,
     quotas: Option<Quotas>,
     pub(crate) eviction_budget: Budget,
+    /// The message bytes that this entry has copied into queues.
+    copied_bytes: usize,
     pub(crate) effects: Vec<Effect>,
     /// A per-tenant cache of the rows that almost every command reads. They are written with the other rows.
     tenants: BTreeMap<String, Tenant>,
@@ -62,6 +67,7 @@ impl<'a> Transaction<'a> {
             stored_quotas: quotas,
             quotas,
             eviction_budget: Budget::FULL,
+            copied_bytes: 0,
             effects: Vec::new(),
             tenants: BTreeMap::new(),
         })
@@ -70,6 +76,16 @@ impl<'a> Transaction<'a> {
     /// How many positions are left.
     pub(crate) fn places(&self) -> u64 {
         PLACES - self.place
+    }
+
+    /// Charges a copy of a message to this entry.
+    pub(crate) fn count_copy(&mut self, len: usize) {
+        self.copied_bytes = self.copied_bytes.saturating_add(len);
+    }
+
+    /// Whether this entry may copy more messages. There is no limit before quotas are in force.
+    pub(crate) fn may_copy(&self) -> bool {
+        self.copied_bytes < COPIED_BYTES_MAX || !self.has_quotas()
     }
 
     /// Returns the last allocated position.

@@ -236,6 +236,7 @@ fn size(text: &str) -> Option<u64> {
 
 /// Formats a size in the largest unit that needs no fraction.
 fn format_size(bytes: u64) -> String {
-    let unit = UNITS.iter().filter(|(_, factor)| bytes % factor == 0).max_by_key(|(_, factor)| *factor);
+    let unit =
+        UNITS.iter().filter(|(_, factor)| bytes.is_multiple_of(*factor)).max_by_key(|(_, factor)| *factor);
     unit.map_or_else(|| bytes.to_string(), |(unit, factor)| format!("{}{unit}", bytes / factor))
 }

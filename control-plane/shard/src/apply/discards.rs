@@ -1,6 +1,6 @@
 //! Deletion of state by administrators, and cleanup after deleted tenants.
 
-use revoq_rows::{ReadError, decode_row};
+use revoq_rows::{ReadError, Reader as _, decode_row};
 
 use super::{STEP, publishing, queues, sessions};
 use crate::command::{Client, Discard, Sweep};
@@ -41,10 +41,15 @@ fn forget(transaction: &mut Transaction<'_>, tenant: &str, until: Position) -> R
         sessions::end(transaction, &key, &session)?;
         room -= 1;
     }
-    for (key, _) in transaction.below(keys::all_retained(tenant), room)? {
+    // A row holds a whole payload, so read one at a time.
+    let (mut from, to) = revoq_rows::prefix(keys::all_retained(tenant));
+    while room > 0 {
+        let Some((key, _)) = transaction.scan(&from, &to, 1)?.into_iter().next() else { break };
         if !publishing::discard_row(transaction, tenant, &key, until)? {
             return Ok(Outcome::Done);
         }
+        from = key;
+        from.push(0);
         room -= 1;
     }
     if room < STEP {

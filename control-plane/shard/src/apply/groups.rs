@@ -283,7 +283,7 @@ fn empty(
     let rows = transaction.below(keys::queue(tenant, queue.number), most)?;
     let positions: Result<Vec<_>, _> = rows.iter().map(|(key, _)| keys::last_number(key)).collect();
     for position in positions?.into_iter().filter(|position| !begun.contains(position)) {
-        if *room == 0 {
+        if *room == 0 || !transaction.may_copy() {
             return Ok(false);
         }
         *room -= 1;
@@ -311,6 +311,7 @@ fn hand_over(
     let Some(row) = transaction.get(&key)? else { return Ok(()) };
     let MessageRow { publisher, message, expires, .. } = decode_row(&key, &row)?;
     let message = Bytes::copy_from_slice(message);
+    transaction.count_copy(message.len());
     queues::release(transaction, tenant, position, |queued| queued.filter == from)?;
     if let Some(member) = choose(transaction, tenant, group)? {
         let position = transaction.advance();

@@ -97,6 +97,11 @@ fn take(
             break;
         }
         let Some(command) = next(&mut decoder) else { break };
+        // A command that was already applied copies nothing, and would not be resent after a gap.
+        if number > node.last && !transaction.may_copy() && command.as_ref().is_some_and(copies_messages) {
+            transaction.effects.push(Effect::Gap { to, expected: number });
+            break;
+        }
         let origin = Origin { process: to, number, position: transaction.advance() };
         let (position, outcome) = match &command {
             None => (origin.position, Outcome::Unknown),
@@ -113,6 +118,15 @@ fn take(
     }
     transaction.put(key, &node);
     rejections::record(transaction, to, &rejected)
+}
+
+/// Whether a command may write many more bytes than it has.
+fn copies_messages(command: &Command<'_>) -> bool {
+    match command {
+        Command::Fetch(_) | Command::Share(_) => true,
+        Command::Publish(publish) => !publish.groups.is_empty(),
+        _ => false,
+    }
 }
 
 /// Decodes the next command. `Some(None)` means that it is invalid or from a later release, but more commands

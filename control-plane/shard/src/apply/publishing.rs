@@ -111,6 +111,7 @@ pub(super) fn share(
     for group in groups.iter().take(GROUPS_MAX) {
         let Some(member) = groups::choose(transaction, tenant, *group)? else { continue };
         let position = transaction.advance();
+        transaction.count_copy(message.len());
         outcome =
             wait(transaction, tenant, (position, publisher), vec![member], (message, expires), admission)?;
     }
@@ -227,6 +228,7 @@ pub(super) fn fetch(
         return Ok(());
     }
     let position = transaction.advance();
+    transaction.count_copy(message.len());
     let filters = if has_quotas {
         let key = keys::fetched(tenant, session.number, filter);
         let row = transaction.row(&key)?.unwrap_or_else(|| FilterRow::new(queue, session.number));

@@ -143,7 +143,7 @@ fn verdict(
 ) -> Result<Verdict, ReadError> {
     let Some(quota) = transaction.quota(tenant)? else { return Ok(Verdict::Fits) };
     // The row's own figures are upper bounds, and usually show that the message fits.
-    let is_measured = row.tally.is_some() && row.count % MEASURE_EVERY != 0;
+    let is_measured = row.tally.is_some() && !row.count.is_multiple_of(MEASURE_EVERY);
     if is_measured && matches!(compare(transaction, (tenant, &quota), row, Some(0), cost)?, Verdict::Fits) {
         return Ok(Verdict::Fits);
     }

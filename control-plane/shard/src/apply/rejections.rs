@@ -7,7 +7,7 @@ use crate::transaction::Transaction;
 use crate::{Process, keys};
 
 /// The number of runs of consecutive rejections that are remembered per broker node.
-const RUNS_MAX: usize = 1024;
+const RUNS_MAX: usize = 4096;
 
 /// Returns the rejected publishes of a process.
 pub(super) fn of(transaction: &Transaction<'_>, process: Process) -> Result<RejectionsRow, ReadError> {

@@ -2,6 +2,7 @@
 
 mod checks;
 mod claims;
+mod copies;
 mod discards;
 mod entries;
 mod exchanges;

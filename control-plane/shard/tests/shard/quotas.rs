@@ -194,6 +194,20 @@ fn a_resent_publish_keeps_its_outcome() {
 }
 
 #[test]
+fn outcomes_are_remembered_for_all_unanswered_commands() {
+    let mut rig = Rig::with_quota(Overflow::Reject, 16);
+    rig.offline("full", "a");
+    rig.fill("a", 16);
+    let messages = ["b", "a"].map(|topic| message(topic, QoS::AtLeastOnce, false, "new"));
+    let commands: Vec<_> =
+        messages.iter().cycle().take(512).map(|message| publish_command(message, &[])).collect();
+    for _ in 0..8 {
+        assert_eq!(rig.send(B, &commands).len(), 512);
+    }
+    assert_eq!(rig.send_as(B, 1, &commands[..2]), [STORED, Outcome::Full]);
+}
+
+#[test]
 fn the_length_of_a_queue_can_be_limited() {
     for (overflow, kept) in [(Overflow::DropOldest, "002 003 004"), (Overflow::Reject, "000 001 002")] {
         let (mut rig, mut limits) = (Rig::new(), quotas(overflow, GB));
