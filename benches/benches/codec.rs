@@ -1,5 +1,8 @@
-//! What a packet of each type and version costs to read and to write, with payloads of 100 bytes, and what one message costs
-//! for each that subscribes to it, and on its way to another broker node: `cargo bench -p revoq-benches --bench codec`.
+//! Measures decoding and encoding for each packet type and version, with 100-byte payloads.
+//!
+//! Also measures the cost of a message per subscriber, and of forwarding it to another broker node.
+//!
+//! Run with `cargo bench -p revoq-benches --bench codec`.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -57,7 +60,7 @@ fn connect(version: Version) -> Connect {
     }
 }
 
-/// What clients send, and what they are sent, most properties left out as most clients do.
+/// Sample packets for both directions. Most properties are omitted, as is typical of clients.
 fn packets(version: Version) -> Vec<(&'static str, Packet)> {
     let packet_id = PacketId::FIRST;
     let properties = AckProperties::default;
@@ -146,7 +149,7 @@ fn codec(c: &mut Criterion) {
     }
 }
 
-/// Encoded once, and then written for each subscriber of that kind.
+/// Encodes a message once, then writes it for each subscriber with the same version and QoS.
 fn encoded(c: &mut Criterion) {
     for version in [Version::V311, Version::V5] {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
@@ -183,7 +186,7 @@ fn encoded(c: &mut Criterion) {
     }
 }
 
-/// A session whose client is let in, and takes whatever it is sent.
+/// Returns a session whose client has been accepted and accepts every message.
 fn session(version: Version) -> Session {
     let mut session = Session::new(Arc::new(Config::default()), Tick(0));
     let mut input = BytesMut::new();
@@ -195,7 +198,7 @@ fn session(version: Version) -> Session {
     session
 }
 
-/// From the router to the bytes for one subscriber: its share of a message that is encoded already.
+/// Measures the per-subscriber cost of an already encoded message, from the router to the write buffer.
 fn deliveries(c: &mut Criterion) {
     for version in [Version::V311, Version::V5] {
         let message = Arc::new(Message::new(publish(version, QoS::AtMostOnce), Tick(0)));
@@ -214,7 +217,7 @@ fn deliveries(c: &mut Criterion) {
     }
 }
 
-/// To another broker node, and what that does with it first.
+/// Measures encoding a message for another broker node, and decoding it there.
 fn wire(c: &mut Criterion) {
     let epoch = Epoch(1_766_000_000_000);
     for version in [Version::V311, Version::V5] {

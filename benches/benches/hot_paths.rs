@@ -1,5 +1,6 @@
-//! The cores on the path of an event, of a verdict and of a policy's decision, without sockets:
-//! `cargo bench -p revoq-benches --bench hot_paths`.
+//! Measures applying an event, checking a credential and evaluating a policy, without sockets.
+//!
+//! Run with `cargo bench -p revoq-benches --bench hot_paths`.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ fn denial(n: u32) -> Change {
     })
 }
 
-/// A broker publishes a view of its own after each event: the one before it is shared but for what changed.
+/// A broker node publishes a new view after each event. It shares all unchanged data with the previous view.
 fn event(c: &mut Criterion) {
     for denied in [100_u32, 10_000, 1_000_000] {
         let mut current = Arc::new(View::from_snapshot(Revision(1), (0..denied).map(denial)));
@@ -70,7 +71,8 @@ fn verdict(c: &mut Criterion) {
     }
 }
 
-/// The last of 20 statements decides. They differ in their first levels, behind the name of the device, or behind a wildcard.
+/// Evaluates 20 statements, of which the last matches. They differ in the first level, after the device name,
+/// or after a wildcard.
 fn publish(c: &mut Criterion) {
     let subject = Subject { device: Value::Known("pump-17"), ..Subject::default() };
     for (place, before, topic) in [

@@ -1,7 +1,9 @@
-//! What it costs to find who gets a message, on this node or on others, at sizes from ten subscriptions to a million, and what
-//! publishers that share a table with one who subscribes get done: `cargo bench -p revoq-benches --bench routing`.
+//! Measures matching a topic against ten to a million subscriptions, on this node or on other nodes.
 //!
-//! Topics come in no order, so that at large sizes the caches are as cold as in a broker.
+//! Also measures publisher throughput while another thread subscribes to the same table. Topics are in
+//! pseudorandom order, so that at large sizes the caches are as cold as in a broker.
+//!
+//! Run with `cargo bench -p revoq-benches --bench routing`.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,14 +17,14 @@ use revoq_routing::{Draw, HashKeys, OwnInterest, PeerInterest, Shared, Strategy,
 use revoq_session::SubscriptionTerms;
 
 const SIZES: [u64; 4] = [10, 1_000, 100_000, 1_000_000];
-/// Topics that are published in turn, at most.
+/// The maximum number of topics to cycle through.
 const TOPICS_MAX: u64 = 65_536;
 
 type Terms = Table<usize, SubscriptionTerms>;
 
 type Kind = (&'static str, fn(u64) -> String);
 
-/// Kinds of filters, one a device: what device `n` subscribes to.
+/// Kinds of filters. Each function returns the one filter that device `n` subscribes to.
 const KINDS: [Kind; 4] = [
     ("exact", |n| format!("fleet/{}/pump-{n}/command", n % 100)),
     ("single", |n| format!("fleet/+/pump-{n}/command")),
@@ -35,7 +37,7 @@ const KINDS: [Kind; 4] = [
     }),
 ];
 
-/// As good as random: nobody attacks.
+/// Fixed keys suffice, because hash flooding is not a concern here.
 fn keys() -> HashKeys {
     HashKeys::from([1, 2, 3, 4])
 }
@@ -53,7 +55,7 @@ fn table(size: u64, text: impl Fn(u64) -> String) -> Terms {
     table
 }
 
-/// A topic of each of so many devices, in an order that has nothing to do with that of the subscriptions.
+/// Returns topics of `size` devices, in an order unrelated to that of the subscriptions.
 fn topics(size: u64) -> Vec<Topic> {
     let count = size.min(TOPICS_MAX);
     let device = |n: u64| stable_hash(&n.to_be_bytes()) % size;
@@ -79,7 +81,7 @@ fn matching(c: &mut Criterion) {
     }
 }
 
-/// To which of three other nodes a message has to go, each of which has a third of the filters.
+/// Measures choosing which of three peer nodes need a message. Each peer has a third of the filters.
 fn interest(c: &mut Criterion) {
     for (kind, text) in KINDS {
         let mut group = c.benchmark_group(format!("interest/{kind}"));
@@ -103,7 +105,7 @@ fn interest(c: &mut Criterion) {
     }
 }
 
-/// One message to many: what a target more costs.
+/// Measures the cost of each additional subscriber to one topic.
 fn fan_out(c: &mut Criterion) {
     let mut group = c.benchmark_group("fan-out");
     for size in [1_u64, 100, 10_000] {
@@ -120,7 +122,7 @@ fn fan_out(c: &mut Criterion) {
     }
 }
 
-/// A subscription that comes and goes beside so many others.
+/// Measures adding and removing one subscription in tables of each size.
 fn subscribing(c: &mut Criterion) {
     for (kind, text) in &KINDS[..3] {
         let mut group = c.benchmark_group(format!("subscribe and unsubscribe/{kind}"));
@@ -144,7 +146,7 @@ fn subscribing(c: &mut Criterion) {
     }
 }
 
-/// A message to one group of 100, by each strategy.
+/// Measures routing a message to a shared group of 100 members, with each strategy.
 fn strategies(c: &mut Criterion) {
     let mut group = c.benchmark_group("shared");
     for strategy in Strategy::ALL {
@@ -202,8 +204,8 @@ impl Lock for ShardedLock<Terms> {
     }
 }
 
-/// How long `each` publications take where two threads publish, and a third subscribes and unsubscribes every so often, or
-/// never.
+/// Times two threads that each publish `each` messages. If `pause` is set, a third thread subscribes and
+/// unsubscribes at that interval.
 fn contended(table: &impl Lock, topics: &[Topic], each: u64, pause: Option<Duration>) -> Duration {
     let done = AtomicBool::new(false);
     let publish = |offset: usize| {

@@ -1,4 +1,4 @@
-//! The smallest MQTT 5.0 client that shows when a session ends and which messages arrive.
+//! A minimal MQTT 5.0 client that observes incoming messages and the end of its session.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects and waits for CONNACK with success.
+    /// Connects and waits for a successful CONNACK.
     pub(crate) async fn connect(
         address: SocketAddr,
         tls: Arc<ClientConfig>,
@@ -47,7 +47,7 @@ impl Client {
         Ok(())
     }
 
-    /// The next packet; `None` at the end of the stream.
+    /// Reads the next packet. Returns `None` at the end of the stream.
     pub(crate) async fn read(&mut self) -> Result<Option<Packet>> {
         loop {
             if let Peek::Frame(size) = peek(&self.buffer, PACKET_MAX)? {
@@ -59,7 +59,8 @@ impl Client {
         }
     }
 
-    /// Reads until the broker ends the session; the reason code of its DISCONNECT, 0 where there was none.
+    /// Reads until the broker ends the session. Returns the DISCONNECT reason code, or 0 without a
+    /// DISCONNECT.
     pub(crate) async fn ended(mut self) -> u8 {
         let mut reason = 0;
         while let Ok(Some(packet)) = self.read().await {

@@ -1,4 +1,4 @@
-//! The pages that a broker serves to operators.
+//! A client for a broker's health and metrics endpoints.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -10,11 +10,11 @@ use tokio::net::TcpStream;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// Waits until `/readyz` says yes.
+/// Waits until `/readyz` returns 200.
 pub(crate) async fn until_ready(http: SocketAddr) -> Result<()> {
     let end = Instant::now() + READY_WITHIN;
     while Instant::now() < end {
-        // Nobody listens before the process has come so far.
+        // Connections are refused until the process has bound the port.
         if let Ok(answer) = get(http, "/readyz").await
             && answer.starts_with("HTTP/1.1 200")
         {
@@ -25,7 +25,7 @@ pub(crate) async fn until_ready(http: SocketAddr) -> Result<()> {
     bail!("the broker is not ready within {READY_WITHIN:?}")
 }
 
-/// Waits until a metric is at least so large.
+/// Waits until a metric is at least `least`.
 pub(crate) async fn until_metric(http: SocketAddr, name: &str, least: f64) -> Result<()> {
     let end = Instant::now() + READY_WITHIN;
     while Instant::now() < end {
@@ -37,7 +37,7 @@ pub(crate) async fn until_metric(http: SocketAddr, name: &str, least: f64) -> Re
     bail!("{name} is below {least} after {READY_WITHIN:?}")
 }
 
-/// The value of a metric.
+/// Reads the value of a metric.
 pub(crate) async fn metric(http: SocketAddr, name: &str) -> Result<f64> {
     let text = get(http, "/metrics").await?;
     let row = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| name.to_owned())?;

@@ -1,8 +1,8 @@
-//! What machine a figure comes from.
+//! A description of the machine that runs the benchmark.
 
 use serde::Serialize;
 
-/// Printed beside every result.
+/// Hardware, kernel and build profile, printed with every result.
 #[derive(Debug, Serialize)]
 pub(crate) struct Machine {
     cores: usize,
@@ -12,7 +12,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Of this machine, read from `/proc`.
+    /// Reads the description from `/proc`.
     pub(crate) fn read() -> Machine {
         let field = |file: &str, key: &str| {
             std::fs::read_to_string(file)

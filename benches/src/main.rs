@@ -1,5 +1,7 @@
-//! `revoq-bench`: the load generator. It starts its own cluster on loopback, with real TLS, real fsync and clients in
-//! processes of their own, and prints a table and one line of JSON.
+//! `revoq-bench`: the load generator.
+//!
+//! It starts its own cluster on loopback, with real TLS, real fsync and clients in separate processes, and
+//! prints a table and one line of JSON.
 
 mod client;
 mod clock;
@@ -26,7 +28,7 @@ mod watchers;
 
 use clap::{Parser, Subcommand};
 
-/// As the programs of replicas and broker nodes have it.
+/// The same allocator as in the replica and broker node binaries.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -40,21 +42,22 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// From a suspension to the gates and sockets that it shuts, beside the floor measured in the same run.
+    /// Measure the time from a suspension to shut gates and closed sockets, against a baseline from the same
+    /// run.
     Revoke(revoke::Arguments),
-    /// From a commit to the last ack of a thousand brokers, and what they cost the replicas.
+    /// Measure the time from a commit to the last ack of a thousand brokers, and their load on the replicas.
     Watch(watch::Arguments),
-    /// From the start of a broker to its readiness, beside a million certificates.
+    /// Measure the time until a new broker is ready, with a million certificates.
     Start(start::Arguments),
-    /// What a delivered message costs a broker node and other servers.
+    /// Measure the cost per delivered message of a broker node and of other servers.
     Messages(messages::Arguments),
-    /// What a delivery on another broker node costs, beside one on the publisher's own.
+    /// Compare the cost of a delivery on another broker node with one on the publisher's node.
     Mesh(mesh::Arguments),
-    /// What kept sessions cost that outlive every broker node.
+    /// Measure the cost of replicated persistent sessions.
     Sessions(sessions::Arguments),
-    /// What a handshake and an idle connection cost them.
+    /// Measure the cost of handshakes and idle connections for a broker node and for other servers.
     Connections(connections::Arguments),
-    /// What a message costs the replicas that keep it.
+    /// Measure the cost of storing a message on the replicas.
     Consensus(consensus::Arguments),
     /// Internal: a process of clients that `revoke` starts.
     #[command(hide = true)]

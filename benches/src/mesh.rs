@@ -1,5 +1,5 @@
-//! `revoq-bench mesh`: what a delivery on another broker node costs, beside one on the publisher's own node, and that beside a
-//! node of another version.
+//! `revoq-bench mesh`: compares the cost of a delivery on another broker node with one on the publisher's
+//! node, and the latter with a node of another version.
 
 use std::path::PathBuf;
 
@@ -11,10 +11,10 @@ use crate::machine::Machine;
 use crate::servers::{ControlPlane, Site, Size, Transport, print_line};
 use crate::traffic::{Report, Route, Traffic};
 
-/// What is run.
+/// Options of `revoq-bench mesh`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
-    /// Another program `revoq-broker`, such as a released one: what a delivery costs a node of it that is alone.
+    /// Another `revoq-broker` binary, such as a released one, to measure as a single node for comparison.
     #[arg(long, value_name = "PROGRAM")]
     beside: Option<PathBuf>,
     #[command(flatten)]
@@ -26,11 +26,11 @@ pub(crate) struct Arguments {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Place {
-    /// On the node of the publishers, which is linked to another.
+    /// On the publishers' node, which is linked to another node.
     Here,
     /// On the other node.
     There,
-    /// On the node of `--beside`, where the publishers are too.
+    /// On the `--beside` node, together with the publishers.
     Beside,
 }
 
@@ -44,7 +44,7 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// Measures every cell in turn at every place, prints a table and a line of JSON.
+/// Measures every cell at each place in turn, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     let traffic = &arguments.traffic;
     traffic.check()?;
@@ -78,7 +78,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     scene.stop().await
 }
 
-/// Two nodes that are linked, and perhaps one that is alone.
+/// Two linked nodes, and optionally a standalone node.
 struct Scene {
     linked: Site,
     beside: Option<Site>,
@@ -95,7 +95,7 @@ impl Scene {
         Ok(Scene { linked, beside })
     }
 
-    /// Each with the version that serves there.
+    /// Returns each place with the broker version that serves it.
     fn places(&self) -> Vec<(Place, &str)> {
         let linked = [Place::Here, Place::There].map(|place| (place, self.linked.version()));
         linked.into_iter().chain(self.beside.iter().map(|site| (Place::Beside, site.version()))).collect()

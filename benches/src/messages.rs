@@ -1,4 +1,4 @@
-//! `revoq-bench messages`: what a delivered message costs a broker node and other servers, side by side in one run.
+//! `revoq-bench messages`: the cost per delivered message of a broker node and other servers, in one run.
 
 use anyhow::Result;
 use clap::Args;
@@ -8,10 +8,10 @@ use crate::machine::Machine;
 use crate::servers::{Kind, Server, Servers, Transport};
 use crate::traffic::{Report, Route, Traffic};
 
-/// What is run.
+/// Options of `revoq-bench messages`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
-    /// Servers, in the order in which they take turns.
+    /// Servers to measure, in this order.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Kind::Revoq, Kind::Mosquitto, Kind::Rumqttd])]
     servers: Vec<Kind>,
     #[command(flatten)]
@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
     traffic: Traffic,
 }
 
-/// Measures every cell in turn at every server, prints a table and a line of JSON.
+/// Measures every cell on each server in turn, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     let traffic = &arguments.traffic;
     traffic.check()?;
@@ -33,7 +33,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
             for server in &servers.running {
                 match traffic.measure(cell, server.kind, route(server, cell.transport), round).await {
                     Ok(measured) => runs.push(measured),
-                    // Of a rival it is a result too; the others go on.
+                    // Another server's failure is a result too, so continue with the rest.
                     Err(error) if server.kind != Kind::Revoq => {
                         println!("{cell}: {}: {error:#}", server.kind);
                     }

@@ -1,4 +1,4 @@
-//! A broker in a process of its own.
+//! A broker node in a separate process.
 
 use std::net::SocketAddr;
 
@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::process::{Orders, Process, answer};
 use crate::usage::Usage;
 
-/// How a broker is started.
+/// The parameters of a broker node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
     pub(crate) name: String,
     pub(crate) replicas: Vec<String>,
     pub(crate) token: String,
-    /// Where health is told.
+    /// The address of the health and metrics endpoints.
     pub(crate) http: SocketAddr,
 }
 
@@ -25,18 +25,18 @@ enum Answer {
     Failed(String),
 }
 
-/// A broker in a process of its own. It ends when this is dropped.
+/// A broker node process, killed on drop.
 pub(crate) struct Node(Process);
 
 impl Node {
-    /// Starts it: [`Node::member`] waits until it has joined, `/readyz` tells when it is ready.
+    /// Starts the process. Use [`Node::member`] to wait until it has joined, and `/readyz` until it is ready.
     pub(crate) async fn start(job: &Job) -> Result<Node> {
         let mut process = Process::start("node")?;
         process.say(job).await?;
         Ok(Node(process))
     }
 
-    /// Waits until it is a member of the cluster.
+    /// Waits until the node has joined the cluster.
     pub(crate) async fn member(&mut self) -> Result<()> {
         match self.0.hear().await? {
             Some(Answer::Member) => Ok(()),
@@ -48,14 +48,14 @@ impl Node {
         Usage::of(self.0.id())
     }
 
-    /// Stops it in order.
+    /// Shuts the node down gracefully.
     pub(crate) async fn stop(mut self) -> Result<()> {
         self.0.close_input();
         self.0.wait().await
     }
 }
 
-/// The process of a broker: one job, then it serves until nothing more is said.
+/// Starts a broker node and serves until standard input closes.
 pub(crate) async fn worker() -> Result<()> {
     let mut orders = Orders::new();
     let job: Job = orders.next().await?.context("a job")?;

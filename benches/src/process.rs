@@ -1,5 +1,6 @@
-//! Processes of this program beside the first one, so that memory and processor time can be told apart. They are told
-//! and tell in lines of JSON.
+//! Child processes of this binary, so that memory and CPU time can be measured separately.
+//!
+//! Parent and child exchange lines of JSON.
 
 use std::process::Stdio;
 
@@ -10,7 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, Stdin};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-/// A process of this program. It ends when this is dropped.
+/// A child process of this binary, killed on drop.
 pub(crate) struct Process {
     child: Child,
     id: u32,
@@ -19,7 +20,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts this program with a subcommand.
+    /// Starts this binary with a subcommand.
     pub(crate) fn start(subcommand: &str) -> Result<Process> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg(subcommand)
@@ -34,12 +35,12 @@ impl Process {
         Ok(Process { child, id, input, output })
     }
 
-    /// Its number.
+    /// Returns the process ID.
     pub(crate) fn id(&self) -> u32 {
         self.id
     }
 
-    /// Says one thing.
+    /// Sends one message.
     pub(crate) async fn say(&mut self, what: &impl Serialize) -> Result<()> {
         let mut line = serde_json::to_vec(what)?;
         line.push(b'\n');
@@ -47,7 +48,7 @@ impl Process {
         Ok(())
     }
 
-    /// The next thing that it says; `None` once it has ended.
+    /// Receives the next message. Returns `None` once the process has exited.
     pub(crate) async fn hear<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
         match self.output.next_line().await? {
             None => Ok(None),
@@ -55,35 +56,35 @@ impl Process {
         }
     }
 
-    /// Says one thing and waits for the answer.
+    /// Sends a request and waits for the response.
     pub(crate) async fn ask<T: DeserializeOwned>(&mut self, what: &impl Serialize) -> Result<T> {
         self.say(what).await?;
         self.hear().await?.context("the process ended instead of answering")
     }
 
-    /// Lets it know that nothing more will be said.
+    /// Closes the child's standard input to signal that no more messages follow.
     pub(crate) fn close_input(&mut self) {
         self.input = None;
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub(crate) async fn wait(&mut self) -> Result<()> {
         self.child.wait().await?;
         Ok(())
     }
 
-    /// Ends it at once, and waits until it is gone.
+    /// Kills the process and waits for it to exit.
     pub(crate) async fn kill(&mut self) -> Result<()> {
         self.child.kill().await?;
         Ok(())
     }
 
-    /// Stops it: it does nothing until it is told to go on, and reads nothing.
+    /// Suspends the process with `SIGSTOP`, so that it reads nothing until it is resumed.
     pub(crate) fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)
     }
 
-    /// Lets it go on.
+    /// Resumes the process with `SIGCONT`.
     pub(crate) fn go_on(&self) -> Result<()> {
         self.signal(Signal::CONT)
     }
@@ -94,7 +95,7 @@ impl Process {
     }
 }
 
-/// The other end: what the first process says, line by line.
+/// The child's reader for messages from its parent, one per line.
 pub(crate) struct Orders(Lines<BufReader<Stdin>>);
 
 impl Orders {
@@ -102,7 +103,7 @@ impl Orders {
         Orders(BufReader::new(tokio::io::stdin()).lines())
     }
 
-    /// `None` once nothing more will be said.
+    /// Receives the next message. Returns `None` once standard input is closed.
     pub(crate) async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
         match self.0.next_line().await? {
             None => Ok(None),
@@ -111,7 +112,7 @@ impl Orders {
     }
 }
 
-/// Answers the first process.
+/// Sends a response to the parent.
 pub(crate) async fn answer(what: &impl Serialize) -> Result<()> {
     let mut line = serde_json::to_vec(what)?;
     line.push(b'\n');

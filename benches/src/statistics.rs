@@ -3,7 +3,7 @@
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-/// Times of one kind in one run, microseconds.
+/// The distribution of one kind of duration in one run, in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Spread {
     pub(crate) count: u64,
@@ -13,7 +13,7 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// Of durations in nanoseconds.
+    /// Summarizes durations given in nanoseconds.
     pub(crate) fn of(nanoseconds: impl IntoIterator<Item = u64>) -> Spread {
         let mut histogram = Histogram::<u64>::new(3).expect("three digits are a valid precision");
         for value in nanoseconds {
@@ -22,7 +22,7 @@ impl Spread {
         Spread::of_histogram(&histogram)
     }
 
-    /// Of a histogram of nanoseconds.
+    /// Summarizes a histogram of nanoseconds.
     pub(crate) fn of_histogram(histogram: &Histogram<u64>) -> Spread {
         if histogram.is_empty() {
             return Spread::default();
@@ -41,7 +41,7 @@ impl Spread {
     }
 }
 
-/// The median of some figures, and the lowest and highest of them.
+/// The median, minimum and maximum of a set of figures.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Median {
     pub(crate) median: f64,
@@ -50,7 +50,7 @@ pub(crate) struct Median {
 }
 
 impl Median {
-    /// Of one figure per run; there is at least one run.
+    /// Summarizes one figure per run. There must be at least one run.
     pub(crate) fn of(figures: impl IntoIterator<Item = f64>) -> Median {
         let mut all: Vec<f64> = figures.into_iter().collect();
         all.sort_by(f64::total_cmp);

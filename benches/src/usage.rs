@@ -1,18 +1,18 @@
-//! What a process has used, read from `/proc`.
+//! The resource usage of a process, read from `/proc`.
 
 use anyhow::{Context, Result};
 
-/// Processor time since the start and memory now.
+/// Cumulative CPU time and current memory usage.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
-    /// User and system, microseconds.
+    /// User and system time, in microseconds.
     pub(crate) cpu_us: u64,
-    /// Resident and private, bytes: without what is mapped from files.
+    /// Private resident memory in bytes, excluding file mappings.
     pub(crate) memory: u64,
 }
 
 impl Usage {
-    /// Of a process that runs.
+    /// Reads the usage of a running process.
     pub(crate) fn of(process: u32) -> Result<Usage> {
         let read = |file: &str| {
             let path = format!("/proc/{process}/{file}");
@@ -26,8 +26,10 @@ impl Usage {
     }
 }
 
-/// Microseconds that the threads of a process that runs have used, and those of its children, in full: `stat` counts in
-/// hundredths of a second. A thread that has ended is left out, so servers are measured between two moments of their life.
+/// Returns the CPU time of a running process and its children, in microseconds.
+///
+/// This reads `schedstat`, because `stat` has a resolution of 10 ms. Threads that have exited are not
+/// counted, so servers are measured between two points while they are running.
 pub(crate) fn cpu_us(process: u32) -> Result<f64> {
     let mut nanoseconds = 0;
     let mut processes = vec![process.to_string()];
@@ -35,7 +37,7 @@ pub(crate) fn cpu_us(process: u32) -> Result<f64> {
         let folder = format!("/proc/{process}/task");
         for thread in std::fs::read_dir(&folder).with_context(|| format!("reading {folder}"))? {
             let thread = thread?.path();
-            // A thread may end in between.
+            // The thread may have exited since it was listed.
             let Ok(used) = std::fs::read_to_string(thread.join("schedstat")) else { continue };
             let used = used.split(' ').next().and_then(|used| used.parse::<u64>().ok());
             nanoseconds += used.with_context(|| format!("reading {}", thread.display()))?;
@@ -46,7 +48,7 @@ pub(crate) fn cpu_us(process: u32) -> Result<f64> {
     Ok(nanoseconds as f64 / 1e3)
 }
 
-/// Fields 14 and 15 of proc(5), after the name, which may hold anything.
+/// Sums fields 14 and 15 of proc(5). They follow the process name, which may contain any character.
 fn ticks_us(stat: &str) -> Option<u64> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks: u64 = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;

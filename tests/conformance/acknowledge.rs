@@ -1,4 +1,4 @@
-//! PUBLISH to the broker: what it answers, in which order, and that QoS 2 is once.
+//! PUBLISH to the broker: acknowledgements, their order, and exactly-once delivery at QoS 2.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Ack, Packet, PacketId, Publish, QoS, ReasonCode, Version};
@@ -21,7 +21,7 @@ crate::cases!(
     nobody_wants_it,
 );
 
-/// PUBLISH by hand: QoS 1 and 2 with packet identifier `id`.
+/// Builds a raw QoS 1 or 2 PUBLISH with packet identifier `id`.
 fn publish(version: Version, dup: bool, qos: QoS, topic: &str, id: u16, payload: &str) -> Vec<u8> {
     let first = 0x30 | u8::from(dup) << 3 | (qos as u8) << 1;
     frame(first, &[&text(topic), &id.to_be_bytes(), none(version), payload.as_bytes()])
@@ -31,7 +31,7 @@ fn ack(first: u8, id: u16) -> Vec<u8> {
     frame(first, &[&id.to_be_bytes()])
 }
 
-/// The topic with a subscriber at QoS 2, and a publisher.
+/// Returns a topic, a QoS 2 subscriber to it, and a publisher.
 async fn pair(site: &Site, version: Version) -> Result<(String, Raw, Raw)> {
     let topic = site.topic("t");
     let subscriber = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
@@ -176,7 +176,7 @@ async fn dup_is_not_handed_on(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// Ownership: what was acknowledged is with every subscriber's session, also with those that read later.
+/// Ownership: an acknowledged message is in every subscriber's session, even if the subscriber reads later.
 async fn every_subscriber_gets_it_before_the_answer(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut subscribers = Vec::new();
@@ -198,7 +198,7 @@ async fn every_subscriber_gets_it_before_the_answer(site: Site) -> Result<()> {
 }
 
 async fn nobody_wants_it(site: Site) -> Result<()> {
-    // Not below `#`, to which a case beside this one subscribes.
+    // The `$` prefix keeps the topic from matching `#`, to which a concurrent case subscribes.
     let topic = format!("$x/{}", site.topic("t"));
     let mut publisher = site.client(Version::V5).await?;
     for (qos, first) in [(QoS::AtLeastOnce, 0x40), (QoS::ExactlyOnce, 0x50)] {

@@ -1,4 +1,4 @@
-//! Enhanced authentication: section 4.12, and AUTH, section 3.15, by SCRAM-SHA-256.
+//! Enhanced authentication (section 4.12) and AUTH (section 3.15), with SCRAM-SHA-256.
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ fn right() -> Scram {
     Scram::new(USERNAME, PASSWORD)
 }
 
-/// A client that was sent its challenge, and what it answers.
+/// Returns a client that has received its challenge, and the response that it has yet to send.
 async fn challenged(site: &Site) -> Result<(Raw, Bytes)> {
     let (mut raw, scram) = (site.bare(Version::V5).await?, right());
     raw.send_packet(&scram::connect(site.connect(Version::V5), &scram)).await?;
@@ -33,7 +33,7 @@ async fn challenged(site: &Site) -> Result<(Raw, Bytes)> {
     Ok((raw, scram.last(&challenge)?.0))
 }
 
-/// A client that is let in by its password.
+/// Returns a client that has authenticated with its password.
 async fn let_in(site: &Site) -> Result<Raw> {
     let mut raw = site.bare(Version::V5).await?;
     let ack = scram::log_in(&mut raw, site.connect(Version::V5), &right()).await?;
@@ -42,7 +42,7 @@ async fn let_in(site: &Site) -> Result<Raw> {
 }
 
 async fn an_exchange_lets_the_client_in(site: Site) -> Result<()> {
-    // The helper looks at the method of each AUTH and of CONNACK.
+    // `scram::log_in` checks the method in each AUTH and in CONNACK.
     let mut raw = let_in(&site).await?;
     raw.quiet().await?;
     raw.subscribe_at(&site.topic("a"), QoS::AtLeastOnce).await
@@ -101,7 +101,7 @@ async fn a_client_authenticates_again(site: Site) -> Result<()> {
     let scram = right();
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, scram.first())).await?;
     let challenge = expect_auth(&mut raw, ReasonCode::ContinueAuthentication).await?;
-    // Other packets go on meanwhile.
+    // Other packets are still processed during re-authentication.
     raw.quiet().await?;
     raw.subscribe_at(&site.topic("a"), QoS::AtMostOnce).await?;
     raw.send_packet(&auth(ReasonCode::ContinueAuthentication, METHOD, scram.last(&challenge)?.0)).await?;
@@ -124,7 +124,7 @@ async fn authenticating_again_without_success(site: Site) -> Result<()> {
         raw.send_packet(&auth(ReasonCode::ContinueAuthentication, METHOD, last)).await?;
         raw.disconnected(ReasonCode::NotAuthorized).await?;
     }
-    // Out of turn.
+    // An AUTH that continues an exchange that was never started.
     let mut raw = let_in(&site).await?;
     raw.send_packet(&auth(ReasonCode::ContinueAuthentication, METHOD, right().first())).await?;
     raw.disconnected(ReasonCode::ProtocolError).await

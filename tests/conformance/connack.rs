@@ -1,4 +1,4 @@
-//! CONNACK: its bytes, and what it says about the broker.
+//! CONNACK: its encoding, and the capabilities that it announces.
 
 use std::num::NonZeroU32;
 
@@ -33,7 +33,7 @@ async fn its_bytes(site: Site) -> Result<()> {
         } else {
             ensure!(bytes == [0x20, 2, 0, 0][..], raw.failed("success without a session"));
         }
-        // Nothing but the answer follows: there is one CONNACK.
+        // Only PINGRESP follows, so there is exactly one CONNACK.
         raw.quiet().await?;
     }
     Ok(())
@@ -83,12 +83,12 @@ async fn what_was_not_asked_for(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// What CONNACK announces is accepted up to the last: the largest packet. The other limits have cases of their own.
+/// The broker accepts a packet of exactly the announced maximum size. Other cases cover the other limits.
 async fn the_limits_that_it_announces_hold(site: Site) -> Result<()> {
     let (mut client, ack) = site.join(&site.connect(Version::V5)).await?;
     let largest = ack.properties.packet_size_max.map_or(0, NonZeroU32::get) as usize;
     ensure!(largest > 1024, "{ack:?}");
-    // Five bytes before the fields, three of topic, one of properties.
+    // Subtract the first byte, the Remaining Length (3), the topic (3) and the Property Length (1).
     let mut bytes = crate::wire::publish(Version::V5, "a", &"x".repeat(largest - 1 - 3 - 3 - 1));
     ensure!(bytes.len() == largest, "{} bytes, not {largest}", bytes.len());
     client.send(&bytes).await?;
@@ -98,7 +98,7 @@ async fn the_limits_that_it_announces_hold(site: Site) -> Result<()> {
     client.disconnected(ReasonCode::PacketTooLarge).await
 }
 
-/// A client that asks, with an error that has a text: a reserved packet type.
+/// Sends a reserved packet type, an error that has a Reason String. Returns the size of the DISCONNECT.
 async fn told(site: &Site, problem_information: bool, packet_size_max: u32) -> Result<usize> {
     let mut connect = site.connect(Version::V5);
     connect.properties.request_problem_information = problem_information;
@@ -127,7 +127,7 @@ async fn no_text_without_problem_information(site: Site) -> Result<()> {
     connect.properties.request_problem_information = false;
     let mut client = site.join(&connect).await?.0;
     let topic = site.topic("t");
-    // A refused filter has a reason that could be told.
+    // The SUBACK for a rejected filter could carry a Reason String.
     let deep = vec!["x"; 200].join("/");
     let packet_id = client.next_id();
     let mut subscriptions = Vec::new();

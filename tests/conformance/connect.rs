@@ -1,4 +1,4 @@
-//! CONNECT: what must be in it, and what the broker makes of it.
+//! CONNECT: its required contents, and how the broker handles it.
 
 use std::time::{Duration, Instant};
 
@@ -112,7 +112,7 @@ async fn will_fields_as_the_flags_say(site: Site) -> Result<()> {
     for version in STANDARDS {
         let (topic, payload) = (text("w"), text("gone"));
         let properties = none(version);
-        // No field; no payload; fields that no flag announces.
+        // No will fields; no will payload; will fields without the Will Flag.
         for (flags, fields) in
             [(0x06, vec![]), (0x06, vec![properties, &topic]), (0x02, vec![properties, &topic, &payload])]
         {
@@ -158,7 +158,7 @@ async fn a_password_without_a_user_name(site: Site) -> Result<()> {
     accepted_with(&mut first(&site, Version::V5, &new).await?).await
 }
 
-/// Client identifier, will, user name, password: read in another order, the will would be another.
+/// The order is client identifier, will, user name, password. Any other order would yield a different will.
 async fn the_order_of_the_payload(site: Site) -> Result<()> {
     for version in STANDARDS {
         let (topic, id) = (site.topic("will"), site.id().to_string());
@@ -201,7 +201,7 @@ async fn a_client_identifier_that_is_too_long(site: Site) -> Result<()> {
 
 async fn an_empty_client_identifier(site: Site) -> Result<()> {
     let empty = text("");
-    // 3.1 asks for one; 3.1.1 only with Clean Session 0.
+    // MQTT 3.1 requires a client identifier. MQTT 3.1.1 requires one only with Clean Session 0.
     for (version, flags) in [(Version::V31, 0x02), (Version::V31, 0x00), (Version::V311, 0x00)] {
         let mut raw = first(&site, version, &connect(version, flags, &[&empty])).await?;
         raw.expect([0x20, 2, 0, 2]).await?;
@@ -209,7 +209,7 @@ async fn an_empty_client_identifier(site: Site) -> Result<()> {
     }
     let mut one = first(&site, Version::V311, &connect(Version::V311, 0x02, &[&empty])).await?;
     one.expect([0x20, 2, 0, 0]).await?;
-    // Another without a name is another client: the first is not taken over.
+    // A second client with an empty identifier is distinct, so it does not take over the first.
     let mut two = first(&site, Version::V311, &connect(Version::V311, 0x02, &[&empty])).await?;
     two.expect([0x20, 2, 0, 0]).await?;
     one.quiet().await?;
@@ -246,7 +246,7 @@ async fn nothing_after_a_refusal(site: Site) -> Result<()> {
         let bytes = [connect, publish(version, &topic, "x")].concat();
         first(&site, version, &bytes).await?.refused().await?;
     }
-    // What is behind a CONNECT that is malformed is not looked at either.
+    // Packets after a malformed CONNECT are ignored too.
     for version in STANDARDS {
         let bytes = [connect(version, 0x03, &[&text("id")]), publish(version, &topic, "x")].concat();
         not_let_in(first(&site, version, &bytes).await?, ReasonCode::MalformedPacket).await?;
@@ -254,7 +254,7 @@ async fn nothing_after_a_refusal(site: Site) -> Result<()> {
     watcher.quiet().await
 }
 
-/// A client need not wait for CONNACK, which still comes first. The answers behind it come in any order.
+/// A client need not wait for CONNACK, which is still sent first. The other responses may come in any order.
 async fn packets_before_connack(site: Site) -> Result<()> {
     for version in STANDARDS {
         let (topic, id) = (site.topic("t"), site.id().to_string());
@@ -340,9 +340,9 @@ async fn silence(site: &Site, version: Version) -> Result<()> {
     let mut watcher = site.subscriber(version, &topic, QoS::AtMostOnce).await?;
     let connect = Connect { keepalive_s: 2, will: Some(will(&topic)), ..site.connect(version) };
     let (mut client, ack) = site.join(&connect).await?;
-    // No Server Keep Alive: the client's own stands.
+    // Without Server Keep Alive, the client's value applies.
     ensure!(ack.properties.server_keepalive_s.is_none(), "{ack:?}");
-    // Whatever packet it is.
+    // Any packet resets the keep-alive timer.
     for bytes in [vec![0xC0, 0], publish(version, "nobody", "x"), vec![0xC0, 0]] {
         tokio::time::sleep(Duration::from_millis(1_200)).await;
         client.send(bytes).await?;
@@ -352,7 +352,7 @@ async fn silence(site: &Site, version: Version) -> Result<()> {
     let heard = Instant::now();
     client.disconnected(ReasonCode::KeepAliveTimeout).await?;
     let after = heard.elapsed();
-    // As if the network had failed.
+    // The will is published, as if the network had failed.
     watcher.take("gone").await?;
     let right = Duration::from_millis(2_800)..Duration::from_secs(8);
     ensure!(right.contains(&after), "closed after {after:?}");

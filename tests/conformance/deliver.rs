@@ -1,4 +1,4 @@
-//! PUBLISH from the broker: identifiers, the exchange of each QoS, order.
+//! PUBLISH from the broker: packet identifiers, the flow of each QoS, and ordering.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
@@ -26,7 +26,7 @@ crate::cases!(
     a_connection_that_ends_midway,
 );
 
-/// A subscriber that may hold so many messages unacknowledged; 3.1.1 has no such word.
+/// Returns a subscriber with this Receive Maximum, which MQTT 3.1.1 does not support.
 async fn narrow(site: &Site, version: Version, filter: &str, receive_max: u16) -> Result<Raw> {
     let mut connect = site.connect(version);
     connect.properties.receive_max = NonZeroU16::new(receive_max);
@@ -44,7 +44,7 @@ async fn identifiers_are_fresh(site: Site) -> Result<()> {
         for n in 0..40 {
             let qos = if n % 2 == 0 { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
             publisher.publish(message_at(&topic, "x", qos)).await?;
-            // A packet identifier of zero would not be decoded.
+            // A packet identifier of zero would fail to decode.
             let got = subscriber.delivery().await?;
             ensure!(used.insert(got.packet_id), subscriber.failed("an identifier that is in use"));
         }
@@ -64,7 +64,7 @@ async fn puback_frees_the_identifier(site: Site) -> Result<()> {
     for payload in ["1", "2", "3"] {
         let got = subscriber.delivery().await?;
         ensure!(got.payload == payload.as_bytes(), subscriber.failed("in order, one at a time"));
-        // Until PUBACK it is unacknowledged, and nothing more may be.
+        // Until PUBACK, this message uses the whole quota, so no other is sent.
         subscriber.quiet().await?;
         subscriber.acknowledge(&got).await?;
     }
@@ -81,7 +81,7 @@ async fn pubrec_is_answered_by_pubrel(site: Site) -> Result<()> {
         ensure!(got.qos == QoS::ExactlyOnce && !got.dup, subscriber.failed("QoS 2 without DUP"));
         let id = got.packet_id.map_or(0, PacketId::get).to_be_bytes();
         subscriber.quiet().await?;
-        // A PUBREC that comes again is answered again; PUBLISH is not sent any more.
+        // A repeated PUBREC gets another PUBREL. The PUBLISH is not resent.
         for _ in 0..2 {
             subscriber.send(frame(0x50, &[&id])).await?;
             subscriber.expect(frame(0x62, &[&id])).await?;
@@ -92,7 +92,7 @@ async fn pubrec_is_answered_by_pubrel(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// The client has acknowledged it all the same: the quota is free, and it does not come again.
+/// A rejection still acknowledges the message: it frees the quota, and the message is not resent.
 async fn a_qos_1_message_that_is_refused(site: Site) -> Result<()> {
     refused(&site, QoS::AtLeastOnce, 0x40).await
 }
@@ -131,7 +131,7 @@ async fn acknowledgements_of_nothing(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// What no receiver of that PUBLISH could have sent.
+/// An acknowledgement of the wrong type for the QoS or stage of the PUBLISH is a protocol error.
 async fn acknowledgements_of_another_kind(site: Site) -> Result<()> {
     for version in STANDARDS {
         for (qos, answers) in [(QoS::AtLeastOnce, [0x50, 0x70]), (QoS::ExactlyOnce, [0x40, 0x70])] {
@@ -157,7 +157,7 @@ async fn nothing_is_sent_again_within_a_connection(site: Site) -> Result<()> {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce, QoS::ExactlyOnce] {
             publisher.publish(message_at(&topic, "x", qos)).await?;
         }
-        // PUBACK, PUBREC and PUBCOMP are owed by the client.
+        // The client leaves one PUBACK, one PUBREC and one PUBCOMP outstanding.
         let (_, _, third) =
             (subscriber.delivery().await?, subscriber.delivery().await?, subscriber.delivery().await?);
         let id = third.packet_id.map_or(0, PacketId::get).to_be_bytes();
@@ -227,8 +227,8 @@ async fn a_message_to_oneself(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// What a client that went away had not acknowledged disturbs nobody, and a session that was to end with the connection
-/// hands none of it on.
+/// The unacknowledged messages of a disconnected client do not affect other clients. After a clean session,
+/// they are not redelivered on the next connection.
 async fn a_connection_that_ends_midway(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");

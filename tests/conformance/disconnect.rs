@@ -1,4 +1,4 @@
-//! DISCONNECT, both ways.
+//! DISCONNECT, in both directions.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Packet, QoS, ReasonCode, Version};
@@ -26,7 +26,7 @@ async fn of_the_client(site: Site) -> Result<()> {
     for (version, bytes) in forms {
         let mut client = site.client(version).await?;
         client.send(bytes).await?;
-        // The broker does not answer: it closes.
+        // The broker closes the connection without a response.
         client.ended().await?;
     }
     Ok(())
@@ -44,7 +44,7 @@ async fn nothing_after_it_counts(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// A session that was to end with its connection cannot be made to last.
+/// DISCONNECT cannot set a non-zero Session Expiry Interval if the interval in CONNECT was zero.
 async fn a_session_expiry_that_cannot_be_set(site: Site) -> Result<()> {
     for asked in [None, Some(0)] {
         let mut connect = site.connect(Version::V5);
@@ -56,7 +56,7 @@ async fn a_session_expiry_that_cannot_be_set(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// While messages stream to a client, a fault of its own ends the stream with DISCONNECT.
+/// A client sends a malformed packet while it is receiving messages. DISCONNECT is the last packet it gets.
 async fn nothing_after_the_brokers(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut client = site.subscriber(Version::V5, &topic, QoS::AtMostOnce).await?;

@@ -1,4 +1,4 @@
-//! What each side may demand of the other: quotas, sizes, aliases, time.
+//! Flow control and limits: Receive Maximum, Maximum Packet Size, topic aliases and message expiry.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -50,7 +50,7 @@ async fn the_clients_receive_maximum(site: Site) -> Result<()> {
             held.push(subscriber.delivery().await?);
         }
         subscriber.quiet().await?;
-        // QoS 0 and all other packets go on.
+        // QoS 0 messages and all other packets are unaffected.
         publisher.publish(message(&topic, "0")).await?;
         subscriber.take("0").await?;
         let filter = site.topic("other");
@@ -72,7 +72,7 @@ async fn the_brokers_receive_maximum(site: Site) -> Result<()> {
         ensure!(quota < 4096, "the test is made for a small one: {quota}");
         let publish = |id: u16| frame(0x30 | qos << 1, &[&text("nobody"), &id.to_be_bytes(), &[0], b"x"]);
         if qos == 1 {
-            // Acknowledged as they come: any number passes, one at a time.
+            // Each is acknowledged on arrival, so any number can be sent one at a time.
             for id in 1..=quota + 10 {
                 client.send(publish(id)).await?;
                 client.packet().await?;
@@ -84,7 +84,8 @@ async fn the_brokers_receive_maximum(site: Site) -> Result<()> {
         for _ in 1..=quota {
             client.packet().await?;
         }
-        // The quota is used up; what comes again by the same identifier and what is no PUBLISH of QoS 1 or 2 passes.
+        // The quota is used up. Retransmissions and packets other than a QoS 1 or 2 PUBLISH are still
+        // accepted.
         client.quiet().await?;
         client.send(frame(0x3C, &[&text("nobody"), &[0, 1], &[0], b"x"])).await?;
         client.expect(frame(0x50, &[&[0, 1]])).await?;
@@ -121,7 +122,7 @@ async fn the_clients_maximum_packet_size(site: Site) -> Result<()> {
         for payload in [format!("{fits}y"), fits.clone(), "x".repeat(10_000), "last".to_owned()] {
             publisher.publish(message_at(&topic, &payload, qos)).await?;
         }
-        // What is too large is as if it were sent: it takes no quota, and the exchange is over.
+        // An oversized message is discarded as if it had been delivered, and uses no quota.
         subscriber.take(&fits).await?;
         subscriber.take("last").await?;
         subscriber.quiet().await?;
@@ -153,7 +154,7 @@ async fn aliases_of_a_client(site: Site) -> Result<()> {
         publisher.publish(aliased("", "by alias", alias)).await?;
         ensure!(subscriber.take("by alias").await?.topic.as_str() == one, subscriber.failed("its topic"));
     }
-    // It stands for another topic from now on, in every QoS.
+    // Remap the alias to another topic. The mapping applies at every QoS.
     publisher.publish(Publish { qos: QoS::AtLeastOnce, ..aliased(&two, "moved", 1) }).await?;
     subscriber.take("moved").await?;
     publisher.publish(Publish { qos: QoS::ExactlyOnce, ..aliased("", "there", 1) }).await?;
@@ -180,7 +181,8 @@ async fn aliases_end_with_the_connection(site: Site) -> Result<()> {
     second.disconnected(ReasonCode::ProtocolError).await
 }
 
-/// None above the client's maximum, none without one, and each stands for the topic that it came with.
+/// The broker uses no alias above the client's maximum, and none without a maximum. Each alias maps to the
+/// topic that it was first sent with.
 async fn aliases_of_the_broker(site: Site) -> Result<()> {
     for maximum in [0, 1, 3, 10] {
         let topic = site.topic("t");
@@ -259,7 +261,7 @@ async fn a_message_that_expires_before_it_is_sent(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// Both ways: once PUBLISH was sent, expiry ends nothing.
+/// Once PUBLISH has been sent, expiry does not abort the exchange in either direction.
 async fn an_exchange_goes_on_beyond_the_expiry(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut subscriber = site.subscriber(V5, &topic, QoS::ExactlyOnce).await?;

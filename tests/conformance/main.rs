@@ -1,8 +1,11 @@
-//! Conformance by statement number: each normative statement of MQTT 3.1.1 and 5.0 stands in `statements.txt` with the case that
-//! proves it, or with the reason why there is none (`tests/tidy` holds that).
+//! MQTT conformance tests, by statement number.
 //!
-//! A case speaks bytes to a broker process. Each test below starts a replica and a broker and runs its cases side by side
-//! against them; `REVOQ_CASES=text` runs only the cases whose names contain the text.
+//! `statements.txt` lists each normative statement of MQTT 3.1.1 and 5.0, with the case that tests it or the
+//! reason why there is none. `tests/tidy` enforces this.
+//!
+//! A case exchanges raw bytes with a broker process. Each test below starts a replica and one or more
+//! brokers, and runs its cases concurrently against them. `REVOQ_CASES=text` runs only the cases whose names
+//! contain the text.
 
 mod acknowledge;
 mod authenticate;
@@ -36,21 +39,22 @@ use tokio::task::JoinSet;
 use revoq_broker::ListenerKind;
 use site::{Cluster, Site, label};
 
-/// Cases that run at a time: most of them wait, and some measure time.
+/// The number of concurrent cases. Most cases spend their time waiting, but some are timing-sensitive.
 const SIDE_BY_SIDE: usize = 12;
-/// A case that takes longer hangs.
+/// A case that takes longer is considered hung.
 const CASE_WITHIN: Duration = Duration::from_secs(60);
 
 type Running = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
 
-/// One case: what a broker must do, shown over any transport.
+/// A test of one required broker behaviour, which can run over any transport.
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
     name: &'static str,
     run: fn(Site) -> Running,
 }
 
-/// The cases of a module: its `async fn(Site) -> Result<()>`. `statements.txt` names each as `module::function`.
+/// Lists a module's cases, each an `async fn(Site) -> Result<()>`. `statements.txt` refers to each as
+/// `module::function`.
 macro_rules! cases {
     ($($case:ident),+ $(,)?) => {
         pub(crate) const CASES: &[$crate::Case] = &[$($crate::Case {
@@ -61,7 +65,7 @@ macro_rules! cases {
 }
 pub(crate) use cases;
 
-/// What ends with the connection.
+/// Cases that need no persistent session.
 const TRANSIENT: &[&[Case]] = &[
     acknowledge::CASES,
     authenticate::CASES,
@@ -81,7 +85,7 @@ const TRANSIENT: &[&[Case]] = &[
     will::CASES,
 ];
 
-/// What gets from one client to another.
+/// Cases that deliver messages from one client to another.
 const DELIVERY: &[&[Case]] = &[
     deliver::CASES,
     flow::CASES,
@@ -92,7 +96,8 @@ const DELIVERY: &[&[Case]] = &[
     will::CASES,
 ];
 
-/// What could depend on how bytes are carried: long and short packets, several at once, both directions, the end.
+/// Cases that could depend on the transport: long and short packets, several packets at once, both
+/// directions, and closing the connection.
 const REPRESENTATIVE: &[&[Case]] = &[
     acknowledge::CASES,
     deliver::CASES,
@@ -128,13 +133,13 @@ async fn over_quic() -> Result<()> {
     run(ListenerKind::Quic, REPRESENTATIVE).await
 }
 
-/// Whoever publishes is on another node than those who subscribe.
+/// Publishers and subscribers connect to different nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn across_nodes() -> Result<()> {
     run_on(2, ListenerKind::Tcp, DELIVERY).await
 }
 
-/// Sessions, retained messages and wills where each connection comes to the next node: publisher, subscriber, and whoever comes back.
+/// Tests sessions, retained messages and wills with every connection, including reconnects, on the next node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wandering_from_node_to_node() -> Result<()> {
     let kept = [durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES];
@@ -142,13 +147,13 @@ async fn wandering_from_node_to_node() -> Result<()> {
     run_at(3, ListenerKind::Tcp, &[&cases], Site::wandering).await
 }
 
-/// Sessions that outlive their connections.
+/// Tests persistent sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn durable_sessions() -> Result<()> {
     run(ListenerKind::Tcp, &[durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES]).await
 }
 
-/// What became of a case.
+/// The result of a case.
 struct Ran {
     name: &'static str,
     took: Duration,

@@ -1,4 +1,4 @@
-//! Bytes that are no packet of any version: the connection ends, and MQTT 5.0 is told why.
+//! Packets that are invalid in every version. The broker closes the connection, with a reason code in 5.0.
 
 use anyhow::{Context, Result};
 use revoq_mqtt::{QoS, ReasonCode, Version};
@@ -27,14 +27,14 @@ crate::cases!(
     a_packet_that_is_too_large,
 );
 
-/// A connected client sends this; the session ends with that code.
+/// Sends `bytes` from a connected client and expects the session to end with `reason`.
 pub(crate) async fn fatal(site: &Site, version: Version, bytes: &[u8], reason: ReasonCode) -> Result<()> {
     let mut client = site.client(version).await?;
     client.send(bytes).await?;
     client.disconnected(reason).await
 }
 
-/// The same in both versions.
+/// Runs [`fatal`] for MQTT 3.1.1 and 5.0.
 async fn fatal_in_both(site: &Site, bytes: impl Fn(Version) -> Vec<u8>, reason: ReasonCode) -> Result<()> {
     for version in STANDARDS {
         fatal(site, version, &bytes(version), reason).await?;
@@ -52,7 +52,7 @@ async fn reserved_flags_of_the_fixed_header(site: Site) -> Result<()> {
         let ack = [0, 1];
         let id_and_filter = [&[0, 1][..], none(version), &text("a")].concat();
         let id_filter_and_options = [&id_and_filter[..], &[0]].concat();
-        // The packet, and the flags that it must have.
+        // The packet type, its required flags, and its body.
         let packets: &[(u8, u8, &[u8])] = &[
             (0x40, 0, &ack),
             (0x50, 0, &ack),
@@ -81,7 +81,7 @@ async fn reserved_flags_of_the_fixed_header(site: Site) -> Result<()> {
     fatal(&site, Version::V5, &[0xF1, 0x00], ReasonCode::MalformedPacket).await
 }
 
-/// CONNECT doesn't conform: MQTT 5.0 is told in CONNACK, older versions are closed upon.
+/// Expects an invalid CONNECT to be rejected: by CONNACK in MQTT 5.0, or by closing the connection otherwise.
 pub(crate) async fn not_let_in(raw: revoq_tests::raw::Raw, reason: ReasonCode) -> Result<()> {
     if !raw.version().is_v5() {
         return raw.ended().await;
@@ -114,14 +114,14 @@ async fn a_remaining_length_of_five_bytes(site: Site) -> Result<()> {
 async fn packets_that_end_too_early_or_too_late(site: Site) -> Result<()> {
     for version in STANDARDS {
         for bytes in [
-            // Fields that reach beyond the packet: a topic, an identifier, a filter.
+            // Fields that extend past the end of the packet: a topic, an identifier, a filter.
             frame(0x30, &[&[0, 9], b"a"]),
             frame(0x32, &[&text("a"), &[1]]),
             frame(0x40, &[&[1]]),
             frame(0x82, &[&[0, 1], none(version), &[0, 9], b"a"]),
             // A filter without its options.
             frame(0x82, &[&[0, 1], none(version), &text("a")]),
-            // Bytes that belong to nothing.
+            // Trailing bytes.
             frame(0xC0, &[&[0]]),
             frame(0xA2, &[&[0, 1], none(version), &text("a"), &[0]]),
         ] {
@@ -152,7 +152,7 @@ async fn packet_identifier_zero(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// Every place of a string that both versions have, with this content.
+/// Expects `content` to be rejected in every string field that both versions have.
 async fn every_string(site: &Site, content: &[u8]) -> Result<()> {
     let content = &text(content)[..];
     for version in STANDARDS {
@@ -178,7 +178,7 @@ async fn every_string(site: &Site, content: &[u8]) -> Result<()> {
 }
 
 async fn strings_that_are_not_utf8(site: Site) -> Result<()> {
-    // A stray byte, a surrogate, a form that is too long, a sequence that is cut off, beyond U+10FFFF.
+    // A stray byte, a surrogate, an overlong encoding, a truncated sequence, a code point above U+10FFFF.
     let contents: &[&[u8]] = &[b"a\xFF", b"a\xED\xA0\x80", b"a\xC1\xA1", b"a\xE2\x82", b"a\xF4\x90\x80\x80"];
     for content in contents {
         every_string(&site, content).await?;
@@ -264,7 +264,7 @@ async fn subscription_options_that_are_reserved(site: Site) -> Result<()> {
     fatal(&site, Version::V5, &subscribe(Version::V5, "a", 0x30), ReasonCode::ProtocolError).await
 }
 
-/// The transport is a stream of bytes: packets are where their lengths say.
+/// The transport is a byte stream, so only the length fields determine packet boundaries.
 async fn packets_in_pieces_and_together(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
@@ -288,7 +288,7 @@ async fn packets_in_pieces_and_together(site: Site) -> Result<()> {
 }
 
 async fn a_packet_that_is_too_large(site: Site) -> Result<()> {
-    // A megabyte is the limit, and CONNACK says so; the length alone is enough to refuse it.
+    // The limit is one megabyte, as announced in CONNACK. The length alone is enough to reject the packet.
     let bytes = |_| vec![0x30, 0xFF, 0xFF, 0xFF, 0x7F];
     fatal_in_both(&site, bytes, ReasonCode::PacketTooLarge).await
 }

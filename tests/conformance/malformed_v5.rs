@@ -1,4 +1,4 @@
-//! Properties and reason codes that are none, which only MQTT 5.0 has.
+//! Invalid properties and reason codes, which apply only to MQTT 5.0.
 
 use anyhow::{Context, Result};
 use revoq_mqtt::{ReasonCode, Version};
@@ -40,7 +40,7 @@ async fn lengths_that_are_longer_than_needed(site: Site) -> Result<()> {
 
 async fn properties_that_the_packet_may_not_carry(site: Site) -> Result<()> {
     let expiry: &[u8] = &[0x11, 0, 0, 0, 1];
-    // One that no packet has, one of CONNECT in a PUBLISH.
+    // An unknown property, then a CONNECT property in a PUBLISH.
     publish_with(&site, &[&[0x7F, 0]], MALFORMED).await?;
     publish_with(&site, &[expiry], MALFORMED).await?;
     for bytes in [
@@ -75,7 +75,7 @@ async fn properties_given_twice(site: Site) -> Result<()> {
 }
 
 async fn values_out_of_range(site: Site) -> Result<()> {
-    // A payload format of 2; a topic alias of 0, and one above what CONNACK said.
+    // A payload format of 2; a topic alias of 0, and one above the maximum in CONNACK.
     publish_with(&site, &[&[0x01, 2]], PROTOCOL_ERROR).await?;
     publish_with(&site, &[&[0x23, 0, 0]], ReasonCode::TopicAliasInvalid).await?;
     publish_with(&site, &[&[0x23, 0xFF, 0xFF]], ReasonCode::TopicAliasInvalid).await?;
@@ -114,14 +114,14 @@ async fn wildcards_in_a_response_topic(site: Site) -> Result<()> {
 async fn properties_that_reach_beyond_the_packet(site: Site) -> Result<()> {
     let bytes = frame(0x30, &[&text("a"), &varint(20), &[0x01, 0]]);
     fatal(&site, Version::V5, &bytes, MALFORMED).await?;
-    // A property that reaches beyond the properties.
+    // A property that extends past the Property Length.
     let bytes = frame(0x30, &[&text("a"), &varint(3), &[0x02, 0, 0], b"payload"]);
     fatal(&site, Version::V5, &bytes, MALFORMED).await
 }
 
 async fn reason_codes_that_the_packet_may_not_carry(site: Site) -> Result<()> {
     for bytes in [
-        // 0x42 is none; 0x18 and 0x8F are of other packets.
+        // 0x42 is not a reason code. 0x18 and 0x8F belong to other packet types.
         frame(0x40, &[&[0, 1, 0x42]]),
         frame(0x40, &[&[0, 1, 0x18]]),
         frame(0x50, &[&[0, 1, 0x8F]]),
@@ -147,7 +147,7 @@ async fn connect_properties_that_are_wrong(site: Site) -> Result<()> {
         (&[&[0x27, 0, 0, 0, 0]], PROTOCOL_ERROR),
         (&[&[0x17, 2]], PROTOCOL_ERROR),
         (&[&[0x19, 2]], PROTOCOL_ERROR),
-        // Twice.
+        // Duplicate properties.
         (&[&[0x11, 0, 0, 0, 1], &[0x11, 0, 0, 0, 1]], PROTOCOL_ERROR),
         (&[&[0x22, 0, 1], &[0x22, 0, 1]], PROTOCOL_ERROR),
         (&[&method, &method], PROTOCOL_ERROR),

@@ -1,4 +1,4 @@
-//! Properties of a message: they reach every subscriber as they were.
+//! Message properties reach every subscriber unaltered.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{QoS, Version};
@@ -21,7 +21,7 @@ fn one(id: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
     [&[id][..], &text(value)].concat()
 }
 
-/// PUBLISH as sent, and what comes of it, byte for byte.
+/// Checks that subscribers receive a PUBLISH byte for byte as it was sent.
 async fn unaltered(site: &Site, list: &[&[u8]], payload: &[u8]) -> Result<()> {
     for qos in QOS {
         let topic = site.topic("t");
@@ -32,7 +32,7 @@ async fn unaltered(site: &Site, list: &[&[u8]], payload: &[u8]) -> Result<()> {
         let bytes = frame(0x30 | (qos as u8) << 1, &[&text(&topic), id, &properties(list), payload]);
         publisher.send(&bytes).await?;
         for subscriber in &mut subscribers {
-            // The first packet identifier that the broker gives in a connection is 1 as well.
+            // The broker's first packet identifier on a connection is also 1.
             subscriber.expect(&bytes).await?;
         }
     }
@@ -53,7 +53,7 @@ async fn every_property_is_handed_on(site: Site) -> Result<()> {
 async fn user_properties_keep_their_order(site: Site) -> Result<()> {
     let list = [user("b", "1"), user("a", "2"), user("b", "1"), user("", ""), user("a", "3"), user("B", "ü")];
     unaltered(&site, &list.each_ref().map(Vec::as_slice), b"x").await?;
-    // Others between them change nothing in their order.
+    // Other properties between them do not affect their order.
     let list = [user("z", "1"), vec![0x01, 0], user("y", "2"), one(0x03, "a"), user("z", "3")];
     unaltered(&site, &list.each_ref().map(Vec::as_slice), b"x").await
 }
@@ -79,7 +79,7 @@ async fn a_request_and_its_response(site: Site) -> Result<()> {
     requester.expect(&bytes).await
 }
 
-/// They may stand in every packet, also where they mean nothing to the broker.
+/// User Properties are allowed in every packet with properties, even if the broker ignores them.
 async fn user_properties_of_requests(site: Site) -> Result<()> {
     let (id, topic) = (text(site.id().to_string()), site.topic("t"));
     let users = properties(&[&user("a", "1"), &user("a", "1")]);

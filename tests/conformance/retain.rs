@@ -1,4 +1,4 @@
-//! RETAIN: what is kept, who gets it, and with which flag.
+//! Retained messages: storage, delivery and the RETAIN flag.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn options(retain_handling: RetainHandling) -> SubscribeOptions {
     SubscribeOptions { qos: QoS::ExactlyOnce, retain_handling, ..SubscribeOptions::default() }
 }
 
-/// The next message was retained: it has the flag.
+/// Takes the next message and checks that its RETAIN flag is set.
 async fn take_retained(subscriber: &mut Raw, payload: &str) -> Result<Publish> {
     let got = subscriber.take(payload).await?;
     ensure!(got.retain && !got.dup, subscriber.failed("RETAIN, and no DUP"));
@@ -114,12 +114,12 @@ async fn an_empty_message_removes(site: Site) -> Result<()> {
         let mut early = site.subscriber(version, &topic, QoS::AtLeastOnce).await?;
         take_retained(&mut early, "x").await?;
         publisher.publish(retained(&topic, "")).await?;
-        // It is a message like any other for those who are there.
+        // Existing subscribers receive the empty message like any other.
         let got = early.take("").await?;
         ensure!(!got.retain, early.failed("no flag for an established subscription"));
         let mut late = site.subscriber(version, &topic, QoS::AtLeastOnce).await?;
         late.quiet().await?;
-        // Where nothing is retained, nothing is to be removed, and nothing is stored.
+        // Without a retained message, an empty message removes nothing and is not stored.
         publisher.publish(retained(&topic, "")).await?;
         early.take("").await?;
         late.take("").await?;
@@ -179,7 +179,7 @@ async fn retain_as_published(site: Site) -> Result<()> {
             let got = subscriber.take("x").await?;
             ensure!(got.retain == (keep && retain), subscriber.failed("RETAIN as published"));
         }
-        // What was retained has the flag in any case.
+        // A retained message that is sent on subscribe always has the flag set.
         let mut late = site.client(Version::V5).await?;
         late.subscribe(&topic, options).await?;
         take_retained(&mut late, "x").await?;
@@ -206,7 +206,7 @@ async fn retain_handling_send_if_new(site: Site) -> Result<()> {
     take_retained(&mut subscriber, "x").await?;
     subscriber.subscribe(&topic, options(RetainHandling::SendIfNew)).await?;
     subscriber.quiet().await?;
-    // Another filter that matches it is another subscription.
+    // A different filter that matches the topic is a new subscription.
     let wild = format!("{topic}/#");
     subscriber.subscribe(&wild, options(RetainHandling::SendIfNew)).await?;
     take_retained(&mut subscriber, "x").await?;
@@ -236,7 +236,7 @@ async fn subscribing_again_sends_again(site: Site) -> Result<()> {
             let got = take_retained(&mut subscriber, "x").await?;
             ensure!(got.qos == qos.min(QoS::AtLeastOnce), subscriber.failed("at the QoS of now"));
         }
-        // It replaced the one before: a message comes once.
+        // Each subscription replaced the previous one, so a message is delivered once.
         publisher.publish(message_at(&topic, "once", QoS::ExactlyOnce)).await?;
         subscriber.take("once").await?;
         subscriber.quiet().await?;
@@ -261,7 +261,7 @@ async fn what_is_retained_is_as_it_was(site: Site) -> Result<()> {
     publisher.quiet().await?;
     let mut subscriber = site.subscriber(Version::V5, &topic, QoS::AtMostOnce).await?;
     subscriber.expect(&bytes).await?;
-    // The subscription's identifier goes with it.
+    // A retained message carries the subscription identifier.
     let mut identified = site.client(Version::V5).await?;
     let id = SubscriptionId::new(300);
     identified.subscribe_as(id, &topic, SubscribeOptions::default()).await?;

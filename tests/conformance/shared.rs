@@ -42,12 +42,12 @@ async fn share_names_and_filters(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// How many of `count` messages each member got.
+/// Returns how many messages each member received, and checks that the total is `count`.
 async fn counts(members: &mut [Raw], count: usize) -> Result<Vec<usize>> {
     let mut got = Vec::new();
     for member in members.iter_mut() {
         member.settled().await?;
-        // PINGRESP comes after all that was there.
+        // PINGRESP follows all pending messages.
         member.send([0xC0, 0]).await?;
         let mut taken = 0;
         loop {
@@ -148,7 +148,7 @@ async fn a_subscription_identifier_of_a_group(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// It is discarded, and goes to nobody else.
+/// A rejected message is discarded, not sent to another member.
 async fn a_message_that_a_member_refuses(site: Site) -> Result<()> {
     for (qos, ack) in [(QoS::AtLeastOnce, 0x40), (QoS::ExactlyOnce, 0x50)] {
         let topic = site.topic("t");
@@ -159,7 +159,7 @@ async fn a_message_that_a_member_refuses(site: Site) -> Result<()> {
         first.subscribe_at(&filter, qos).await?;
         site.elsewhere().client(V5).await?.publish(message_at(&topic, "x", qos)).await?;
         let got = first.delivery().await?;
-        // Who comes now could be given it.
+        // A member that joins now would be a candidate for redelivery.
         let mut second = site.subscriber(V5, &filter, qos).await?;
         let id = got.packet_id.map_or(0, PacketId::get).to_be_bytes();
         first.send(frame(ack, &[&id, &[0x80]])).await?;
@@ -169,7 +169,7 @@ async fn a_message_that_a_member_refuses(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// The two are subscriptions apart: one message each.
+/// A shared and a non-shared subscription are independent, so each delivers a copy.
 async fn beside_a_subscription_of_ones_own(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut client = site.client(V5).await?;
@@ -195,7 +195,7 @@ async fn after_unsubscribe(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// What had begun is nobody else's: the session that was to complete it has ended.
+/// A QoS 2 message in flight is not sent to another member when the receiving session ends.
 async fn a_member_that_ends_midway(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let filter = format!("$share/g/{topic}");
@@ -207,7 +207,7 @@ async fn a_member_that_ends_midway(site: Site) -> Result<()> {
     first.delivery().await?;
     let mut second = site.subscriber(V5, &filter, QoS::ExactlyOnce).await?;
     first.drop_connection().await;
-    // The same client again, cleanly: the session before is over.
+    // Reconnect the same client with a clean start, so that its previous session has ended.
     site.join(&connect).await?.0.quiet().await?;
     second.quiet().await?;
     publisher.publish(message_at(&topic, "next", QoS::ExactlyOnce)).await?;

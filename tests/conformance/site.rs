@@ -1,4 +1,4 @@
-//! Where a case runs: broker processes that are reached over one transport.
+//! The environment of a case: broker processes, reached over one transport.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-/// As topics and client ids name it.
+/// Returns the name of a transport, for use in topics and client identifiers.
 pub(crate) fn label(transport: ListenerKind) -> &'static str {
     match transport {
         ListenerKind::Tcp => "TCP",
@@ -29,29 +29,31 @@ pub(crate) fn label(transport: ListenerKind) -> &'static str {
     }
 }
 
-/// A node tells the log in this time what became of a connection that has ended: the next one, at another node, begins with that.
+/// Time for a node to record a closed connection in the message log. The next connection, on another node,
+/// starts from that state.
 const TOLD_WITHIN: Duration = Duration::from_millis(500);
-/// What the broker tells clients that ask for it.
+/// The Response Information that the broker returns on request.
 pub(crate) const RESPONSE_INFORMATION: &str = "answers/";
-/// Beside TLS.
+/// The listeners in addition to TLS.
 const ALSO: [ListenerKind; 4] =
     [ListenerKind::Tcp, ListenerKind::WebSocket, ListenerKind::SecureWebSocket, ListenerKind::Quic];
 
-/// With which a client may authenticate.
+/// The username with which a client may authenticate.
 pub(crate) const USERNAME: &str = "conformance";
 pub(crate) const PASSWORD: &str = "pencil";
 
-/// One replica, and some brokers, as processes.
+/// One replica and one or more brokers, as processes.
 pub(crate) struct Cluster {
     fleet: Fleet,
-    /// With a certificate of `factory`.
+    /// A client configuration with a certificate from the authority `factory`.
     tls: Arc<ClientConfig>,
-    /// To each node, from each other one.
+    /// For each node, the couriers to it from all other nodes.
     couriers: Vec<Arc<Mutex<Vec<Courier>>>>,
 }
 
-/// Two clients by whom a test finds out that a message has come from one node to the other: what was published before it has come
-/// as well, because links keep the order.
+/// A pair of clients that flushes the link from one node to another.
+///
+/// Links preserve order, so when the courier's message arrives, all earlier messages have arrived too.
 struct Courier {
     topic: String,
     sender: Raw,
@@ -81,18 +83,18 @@ impl Courier {
 }
 
 impl Cluster {
-    /// With so many brokers.
+    /// Starts a cluster with `brokers` broker nodes.
     pub(crate) async fn start(brokers: usize) -> Result<Arc<Cluster>> {
-        // Over TCP nobody can show a certificate.
+        // Client certificates are optional, because plain TCP clients cannot present one.
         let broker_environment = vec![("REVOQ_BROKER_RESPONSE_INFORMATION", RESPONSE_INFORMATION)];
         let mut plan = Plan { brokers, broker_environment, ..Plan::single("optional", ALSO) };
-        // Nor are usernames and passwords anybody's, where a case is about how they are written.
+        // Cases that test the encoding of usernames and passwords send ones that do not exist.
         plan.settings.push(("anonymous", "unchecked"));
         let fleet = Fleet::start(plan).await?;
         fleet.wait_linked().await?;
         let device = fleet.issue("conformance").await?;
         let tls = fleet.tls(Some(&device.leaf))?;
-        // Over TLS the certificate is of the same device.
+        // The password belongs to the same device as the TLS client certificate.
         set_password(&fleet, USERNAME, &device.name, PASSWORD).await?;
         let mut couriers = Vec::new();
         for to in 0..brokers {
@@ -106,22 +108,22 @@ impl Cluster {
     }
 }
 
-/// What one case sees. Client ids and topics are the case's own.
+/// One case's handle to the cluster. Its client identifiers and topics are unique to the case.
 #[derive(Clone)]
 pub(crate) struct Site {
     cluster: Arc<Cluster>,
     transport: ListenerKind,
-    /// To which clients connect, ...
+    /// The node that clients connect to, unless `wanders` is set.
     node: usize,
-    /// ... unless each connection goes to the next node.
+    /// If set, counts connections so that each goes to the next node.
     wanders: Option<Arc<AtomicUsize>>,
     case: &'static str,
     clients: Arc<AtomicUsize>,
 }
 
-/// The versions that have statements of their own.
+/// The versions that have numbered normative statements.
 pub(crate) const STANDARDS: [Version; 2] = [Version::V311, Version::V5];
-/// Every version that is served.
+/// Every supported version.
 pub(crate) const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 /// Every QoS.
 pub(crate) const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
@@ -131,29 +133,29 @@ impl Site {
         Site { cluster, transport, node: 0, wanders: None, case, clients: Arc::default() }
     }
 
-    /// Where no connection comes to the node of the one before, whoever makes them.
+    /// Returns a site that sends each new connection, from any client, to the next node.
     pub(crate) fn wandering(self) -> Site {
         Site { wanders: Some(Arc::default()), ..self }
     }
 
-    /// Where those connect whose messages others are to get: to the last node.
+    /// Returns a site that connects to the last node. Cases use it for publishers.
     pub(crate) fn elsewhere(&self) -> Site {
         Site { node: self.cluster.fleet.brokers() - 1, ..self.clone() }
     }
 
-    /// A client id that nobody else has.
+    /// Returns a unique client identifier.
     pub(crate) fn id(&self) -> ClientId {
         let number = self.clients.fetch_add(1, Ordering::Relaxed);
         format!("{} {} {number}", self.case, label(self.transport)).parse().expect("a client id")
     }
 
-    /// A topic that no other case uses, under one that no other call gives: `…/<number>/<name>`.
+    /// Returns a topic that is unique to this case and this call: `…/<number>/<name>`.
     pub(crate) fn topic(&self, name: &str) -> String {
         let number = self.clients.fetch_add(1, Ordering::Relaxed);
         format!("{}/{}/{number}/{name}", self.case, label(self.transport))
     }
 
-    /// A connection on which nothing was sent.
+    /// Opens a connection without sending anything.
     pub(crate) async fn bare(&self, version: Version) -> Result<Raw> {
         let Cluster { fleet, tls, couriers } = &*self.cluster;
         let next = self.wanders.as_ref().map(|next| next.fetch_add(1, Ordering::Relaxed) % fleet.brokers());
@@ -180,12 +182,12 @@ impl Site {
         }))
     }
 
-    /// A CONNECT with a clean start and a client id of its own.
+    /// Returns a CONNECT with a clean start and a unique client identifier.
     pub(crate) fn connect(&self, version: Version) -> Connect {
         Connect { keepalive_s: 60, ..Connect::new(version, self.id()) }
     }
 
-    /// Connects; the broker must accept.
+    /// Connects and expects the broker to accept.
     pub(crate) async fn join(&self, connect: &Connect) -> Result<(Raw, ConnAck)> {
         let mut raw = self.bare(connect.version).await?;
         raw.send_packet(&Packet::Connect(Box::new(connect.clone()))).await?;
@@ -208,7 +210,7 @@ impl Site {
     }
 }
 
-/// A message of QoS 0.
+/// Builds a QoS 0 message.
 pub(crate) fn message(topic: &str, payload: &str) -> Publish {
     Publish {
         dup: false,
@@ -221,7 +223,7 @@ pub(crate) fn message(topic: &str, payload: &str) -> Publish {
     }
 }
 
-/// A message of that QoS; helpers give it its packet identifier.
+/// Builds a message with this QoS. The packet identifier is assigned when it is published.
 pub(crate) fn message_at(topic: &str, payload: &str, qos: QoS) -> Publish {
     Publish { qos, ..message(topic, payload) }
 }

@@ -1,4 +1,4 @@
-//! SUBSCRIBE and SUBACK, and what subscriptions that overlap make of a message.
+//! SUBSCRIBE and SUBACK, and delivery to overlapping subscriptions.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{
@@ -52,7 +52,7 @@ async fn several_filters_are_answered_in_order(site: Site) -> Result<()> {
         let refusal = if version.is_v5() { 0x8F } else { 0x80 };
         client.expect(frame(0x90, &[&[0, 9], none(version), &[2, refusal, 0, 1]])).await?;
         client.quiet().await?;
-        // Each of them is in force.
+        // Each accepted subscription is active.
         let mut publisher = site.elsewhere().client(version).await?;
         for (name, granted) in
             [("a", QoS::ExactlyOnce), ("b/1", QoS::AtMostOnce), ("c/1/2", QoS::AtLeastOnce)]
@@ -82,7 +82,7 @@ async fn the_lower_qos_counts(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// A filter with more levels than are served is refused by itself.
+/// A filter with too many levels is rejected in SUBACK, and the connection stays open.
 async fn a_filter_that_is_refused(site: Site) -> Result<()> {
     let deep = vec!["x"; 200].join("/");
     for (version, code) in [(Version::V311, 0x80), (Version::V5, 0x8F)] {
@@ -106,7 +106,7 @@ async fn the_same_filter_replaces(site: Site) -> Result<()> {
             subscriber.quiet().await?;
         }
     }
-    // All its options and its identifier are replaced.
+    // The subscription's options and identifier are all replaced.
     let topic = site.topic("t");
     let mut client = site.client(Version::V5).await?;
     let options = SubscribeOptions { no_local: true, ..SubscribeOptions::default() };
@@ -192,7 +192,7 @@ async fn subscription_identifiers(site: Site) -> Result<()> {
     publisher.publish(message(&format!("{topic}/c/d"), "x")).await?;
     ensure!(identifiers(&mut client, "x").await? == [largest], client.failed("the one that matches"));
     client.quiet().await?;
-    // A new subscription without one has none.
+    // Subscribing again without an identifier removes the identifier.
     client.subscribe_at(&format!("{topic}/#"), QoS::AtMostOnce).await?;
     publisher.publish(message(&format!("{topic}/c/d"), "x")).await?;
     ensure!(identifiers(&mut client, "x").await?.is_empty(), client.failed("none"));
@@ -222,7 +222,7 @@ async fn no_local_with_a_shared_subscription(site: Site) -> Result<()> {
     fatal(&site, Version::V5, &bytes, ReasonCode::ProtocolError).await
 }
 
-/// 65,535 bytes are a filter, and a topic, like any other.
+/// Filters and topics of the maximum length, 65,535 bytes, work like any other.
 async fn a_long_filter(site: Site) -> Result<()> {
     for version in STANDARDS {
         let mut long = site.topic("t");

@@ -16,7 +16,7 @@ crate::cases!(
     the_topic_is_the_publishers,
 );
 
-/// Topics below `root` that the filter gets, in the order in which they are published.
+/// Publishes `topics` below `root`, and checks that `filter` receives those marked `true`, in order.
 async fn matches(
     site: &Site,
     version: Version,
@@ -68,7 +68,7 @@ async fn empty_levels(site: Site) -> Result<()> {
         let root = site.topic("t");
         matches(&site, version, &root, "//", &[("/", false), ("//", true), ("///", false), ("/ /", false)])
             .await?;
-        // A slash in front makes another topic.
+        // A leading slash makes a different topic.
         let plain = site.topic("t");
         let mut subscriber = site.subscriber(version, &format!("/{plain}"), QoS::AtMostOnce).await?;
         let mut wild = site.subscriber(version, &format!("+/{plain}"), QoS::AtMostOnce).await?;
@@ -90,7 +90,7 @@ async fn topics_that_begin_with_a_dollar(site: Site) -> Result<()> {
         let topic = format!("$x/{plain}");
         let mut named = site.subscriber(version, &format!("$x/{plain}"), QoS::AtMostOnce).await?;
         let mut below = site.subscriber(version, &format!("$x/+/{plain}/#"), QoS::AtMostOnce).await?;
-        // `#` alone would see what other cases publish: everything below one level, ending in ours.
+        // `#` would match the messages of other cases, so use a leading `+` followed by this case's topic.
         let mut single = site.subscriber(version, &format!("+/{plain}"), QoS::AtMostOnce).await?;
         let mut publisher = site.elsewhere().client(version).await?;
         publisher.publish(message(&topic, "x")).await?;
@@ -107,7 +107,7 @@ async fn topics_that_begin_with_a_dollar(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// `#` matches every topic but those.
+/// `#` matches every topic except those that begin with `$`.
 async fn everything_but_the_dollar(site: &Site, version: Version) -> Result<()> {
     let plain = site.topic("t");
     let mut all = site.subscriber(version, "#", QoS::AtMostOnce).await?;
@@ -127,7 +127,7 @@ async fn everything_but_the_dollar(site: &Site, version: Version) -> Result<()> 
 }
 
 async fn nothing_is_normalised(site: Site) -> Result<()> {
-    // Case, composed and decomposed letters, spaces, dots, control characters, a character that is none yet.
+    // Case, composed and decomposed letters, spaces, dots, control characters, an unassigned code point.
     let names = [
         "/a",
         "/A",

@@ -16,7 +16,7 @@ crate::cases!(
     pingreq_is_answered,
 );
 
-/// Code 0x00 for a subscription that was, 0x11 for none; MQTT 3.1.1 has no codes.
+/// Builds an UNSUBACK. The code is 0x00 if the subscription existed and 0x11 if not. MQTT 3.1.1 has no codes.
 fn unsuback(version: Version, id: u16, codes: &[u8]) -> Vec<u8> {
     let codes = if version.is_v5() { codes } else { &[] };
     frame(0xB0, &[&id.to_be_bytes(), none(version), codes])
@@ -71,7 +71,7 @@ async fn filters_are_compared_as_they_are(site: Site) -> Result<()> {
         let topic = site.topic("t");
         let mut client = site.client(version).await?;
         client.subscribe_at(&format!("{topic}/+"), QoS::AtMostOnce).await?;
-        // Filters that match the same topics, or are matched by it, are others.
+        // Filters that merely overlap with the subscribed filter do not remove it.
         let others = ["/#", "/a", "", "/+/", "/+/#"].map(|rest| text(format!("{topic}{rest}"))).concat();
         client.send(frame(0xA2, &[&[0, 1], none(version), &others])).await?;
         client.expect(unsuback(version, 1, &[0x11; 5])).await?;

@@ -1,4 +1,4 @@
-//! The will of a session that ends with its connection.
+//! Wills of clean sessions.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ fn will(topic: &str, qos: QoS, retain: bool) -> Result<Will> {
     Ok(Will { qos, retain, topic: topic.parse()?, payload, delay_s: 0, properties })
 }
 
-/// Somebody who watches the topic of a will, and who has that will.
+/// Returns a subscriber to a will topic, and a client with that will.
 async fn pair(site: &Site, version: Version) -> Result<(Raw, Raw)> {
     let topic = site.topic("will");
     let watcher = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
@@ -36,7 +36,7 @@ async fn pair(site: &Site, version: Version) -> Result<(Raw, Raw)> {
     Ok((watcher, client))
 }
 
-/// It comes, once.
+/// Expects the will to arrive exactly once.
 async fn published(mut watcher: Raw) -> Result<()> {
     let got = watcher.take("gone").await?;
     ensure!(!got.retain && !got.dup, watcher.failed("neither RETAIN nor DUP"));
@@ -47,7 +47,7 @@ async fn when_the_connection_is_lost(site: Site) -> Result<()> {
     for version in VERSIONS {
         let (mut watcher, mut client) = pair(&site, version).await?;
         client.quiet().await?;
-        // Not before.
+        // The will is not published while the client is connected.
         watcher.quiet().await?;
         client.drop_connection().await;
         published(watcher).await?;
@@ -60,7 +60,7 @@ async fn after_a_fault(site: Site) -> Result<()> {
         for (bytes, reason) in [
             (vec![0, 0], ReasonCode::MalformedPacket),
             (vec![0xD0, 0], ReasonCode::ProtocolError),
-            // Half a packet, and the end.
+            // A truncated packet, followed by the end of the stream.
             (vec![0x30, 9], ReasonCode::Success),
         ] {
             let (watcher, mut client) = pair(&site, version).await?;
@@ -108,7 +108,7 @@ async fn not_without_a_will(site: Site) -> Result<()> {
         let mut watcher = site.subscriber(version, &format!("{topic}/#"), QoS::AtMostOnce).await?;
         let connect = Connect { client_id: topic.parse()?, ..site.connect(version) };
         site.elsewhere().join(&connect).await?.0.drop_connection().await;
-        // The next with the same id finds no will either.
+        // The next client with the same identifier does not trigger a will either.
         site.elsewhere().join(&connect).await?.0.quiet().await?;
         watcher.quiet().await?;
     }
@@ -183,7 +183,7 @@ async fn with_its_properties(site: Site) -> Result<()> {
     watcher.expect(frame(0x30, &[&text(&topic), &list, b"gone"])).await
 }
 
-/// The session ends with the connection, and with it the delay, however long.
+/// The session ends with the connection, so the will is published regardless of its delay.
 async fn a_delay_is_over_with_the_session(site: Site) -> Result<()> {
     let topic = site.topic("will");
     let mut watcher = site.subscriber(Version::V5, &topic, QoS::AtMostOnce).await?;

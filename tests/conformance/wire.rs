@@ -1,4 +1,4 @@
-//! Packets by hand: where the bytes are the point, the codec that is tested must not write them.
+//! Builds raw packets. Tests of the exact bytes must not rely on the codec under test.
 
 use revoq_mqtt::Version;
 
@@ -42,12 +42,12 @@ pub(crate) fn user(name: &str, value: &str) -> Vec<u8> {
     [vec![0x26], text(name), text(value)].concat()
 }
 
-/// Properties where the version has them.
+/// Returns an empty property list for MQTT 5.0, and no bytes for earlier versions.
 pub(crate) fn none(version: Version) -> &'static [u8] {
     if version.is_v5() { &[0] } else { &[] }
 }
 
-/// CONNECT from its parts: flags, and what follows the properties.
+/// CONNECT with these flags and payload fields.
 pub(crate) fn connect(version: Version, flags: u8, payload: &[&[u8]]) -> Vec<u8> {
     connect_as(version.name(), version.level(), flags, none(version), payload)
 }
@@ -57,7 +57,7 @@ pub(crate) fn connect_as(name: &str, level: u8, flags: u8, properties: &[u8], pa
     frame(0x10, &[&text(name), &[level, flags, 0, 60], properties, &payload.concat()])
 }
 
-/// PUBLISH of QoS 0.
+/// A QoS 0 PUBLISH.
 pub(crate) fn publish(version: Version, topic: impl AsRef<[u8]>, payload: &str) -> Vec<u8> {
     frame(0x30, &[&text(topic), none(version), payload.as_bytes()])
 }

@@ -1,9 +1,11 @@
-//! The fuzz targets without libFuzzer: each corpus is replayed, and then mutated by a seed for some seconds, with
-//! `REVOQ_LONG` for an hour each.
+//! Runs the fuzz targets without libFuzzer.
 //!
-//! `REVOQ_FUZZ_SECONDS` and `REVOQ_FUZZ_SEED` say otherwise. An input that breaks a promise is shown in hexadecimal and left
-//! in `target/fuzz`: mend the code, and add the input to the corpus. With `REVOQ_FUZZ_GROW` inputs that lead to
-//! something new are added to the corpus, as far as it may grow.
+//! Each corpus is replayed, then mutated from a seed for a few seconds, or for an hour with `REVOQ_LONG`.
+//! `REVOQ_FUZZ_SECONDS` and `REVOQ_FUZZ_SEED` override the duration and the seed.
+//!
+//! An input that violates an invariant is printed in hexadecimal and saved in `target/fuzz`. Fix the code and
+//! add the input to the corpus. With `REVOQ_FUZZ_GROW`, inputs that trigger new behaviour are added to the
+//! corpus, up to its size limit.
 
 mod mutate;
 mod targets;
@@ -15,16 +17,16 @@ use std::time::{Duration, Instant};
 use mutate::Mutator;
 use targets::Target;
 
-/// Bytes of an input.
+/// The maximum size of an input in bytes.
 const INPUT_MAX: usize = 1024;
-/// Inputs that are mutated.
+/// The maximum number of inputs that are kept for mutation.
 const POPULATION_MAX: usize = 20_000;
-/// Inputs of one corpus, which is in the repository.
+/// The maximum number of inputs per corpus, which is checked into the repository.
 const CORPUS_MAX: usize = 250;
 const SHORT: Duration = Duration::from_secs(3);
 const LONG: Duration = Duration::from_secs(3600);
 
-/// Shows the input when the target panics.
+/// Prints and saves the input when the target panics.
 struct Witness<'a> {
     target: &'a str,
     input: &'a [u8],
@@ -54,12 +56,12 @@ fn read_corpus(folder: &Path) -> Vec<Vec<u8>> {
     paths.iter().map(|path| std::fs::read(path).expect("it can be read")).collect()
 }
 
-/// Whether the input led to anything that is not in `seen`.
+/// Runs the input and returns `true` if it produced a pair of events that is not in `seen`.
 fn is_new(target: &Target, input: &[u8], seen: &mut HashSet<u64>) -> bool {
     let witness = Witness { target: target.name, input };
     let outcome = (target.run)(input);
     drop(witness);
-    // Each pair is to be entered, so the first that is new is not the end.
+    // Every pair must be inserted, so do not short-circuit at the first new one.
     outcome.pairs().filter(|pair| seen.insert(*pair)).count() > 0
 }
 

@@ -1,4 +1,4 @@
-//! Inputs from inputs: what a fuzzer does without a look into the program.
+//! Mutates inputs, without coverage feedback.
 
 use std::hash::{DefaultHasher, Hasher};
 
@@ -6,9 +6,9 @@ use rand::rngs::ChaCha8Rng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-/// Where packets, lengths and strings change their meaning.
+/// Boundary values for packet types, lengths and strings.
 const INTERESTING: &[u8] = &[0x00, 0x01, 0x02, 0x04, 0x05, 0x0B, 0x1F, 0x26, 0x7F, 0x80, 0xC0, 0xFF];
-/// Parts that chance hardly finds.
+/// A dictionary of byte sequences that random mutation is unlikely to find.
 const WORDS: &[&[u8]] = &[
     b"MQTT\x05",
     b"MQTT\x04",
@@ -28,7 +28,7 @@ const WORDS: &[&[u8]] = &[
     b"a/+/#",
 ];
 
-/// A series of inputs that follows from its seed and from what it is given.
+/// Generates inputs deterministically from a seed and a population.
 pub(crate) struct Mutator(ChaCha8Rng);
 
 impl Mutator {
@@ -36,7 +36,7 @@ impl Mutator {
         Mutator(ChaCha8Rng::seed_from_u64(seed))
     }
 
-    /// One of the population with some changes, at most `max` bytes.
+    /// Returns a mutated member of the population, truncated to `max` bytes.
     pub(crate) fn mutate(&mut self, population: &[Vec<u8>], max: usize) -> Vec<u8> {
         let mut input = population.choose(&mut self.0).cloned().unwrap_or_default();
         for _ in 0..self.0.random_range(1..=6) {
@@ -66,7 +66,7 @@ impl Mutator {
             }
             7 => input.truncate(at),
             _ => {
-                // The end of another one.
+                // Splice in the tail of another input.
                 let other = population.choose(&mut self.0).map_or(&[][..], Vec::as_slice);
                 let from = self.0.random_range(0..=other.len());
                 input.truncate(at);
@@ -76,7 +76,7 @@ impl Mutator {
     }
 }
 
-/// Names an input.
+/// Hashes an input for use as its file name.
 pub(crate) fn digest(input: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(input);

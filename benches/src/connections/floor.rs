@@ -1,5 +1,6 @@
-//! What the TLS library alone needs for the same handshakes, in memory. It verifies the client's chain in each full one; a broker
-//! node remembers what it has verified.
+//! The baseline cost of the same handshakes in the TLS library alone, in memory.
+//!
+//! The library verifies the client's chain in every full handshake, whereas a broker node caches the result.
 
 use std::sync::Arc;
 
@@ -14,12 +15,12 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, Serve
 use crate::load::tls;
 use crate::servers::Authority;
 
-/// Before the first that counts.
+/// Warm-up handshakes that are not measured.
 const WARM: usize = 32;
-/// A handshake is done long before.
+/// Far more flights than a handshake needs.
 const FLIGHTS_MAX: usize = 8;
 
-/// Microseconds of the server's side of `count` handshakes, for each: full, or resumed by tickets.
+/// Returns the server's mean CPU time for `count` full or ticket-resumed handshakes, in microseconds.
 pub(super) fn measure(count: usize, resume: bool) -> Result<f64> {
     let folder = tempfile::tempdir()?;
     let authority = Authority::new(folder.path())?;
@@ -34,7 +35,7 @@ pub(super) fn measure(count: usize, resume: bool) -> Result<f64> {
     Ok(used as f64 / 1e3 / count as f64)
 }
 
-/// As a broker node has it.
+/// Builds a server configuration like that of a broker node.
 fn server(authority: &Authority) -> Result<Arc<ServerConfig>> {
     let cipher_suites = vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256];
     let provider = Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() });
@@ -52,7 +53,7 @@ fn server(authority: &Authority) -> Result<Arc<ServerConfig>> {
     Ok(Arc::new(config))
 }
 
-/// Nanoseconds of the server's side, and how it was agreed.
+/// Runs one handshake. Returns the server's CPU time in nanoseconds and the kind of handshake.
 fn handshake(server: &Arc<ServerConfig>, client: &Arc<ClientConfig>) -> Result<(u64, HandshakeKind)> {
     let mut client = ClientConnection::new(client.clone(), ServerName::try_from("localhost")?)?;
     let mut used = 0;
@@ -88,7 +89,7 @@ fn handshake(server: &Arc<ServerConfig>, client: &Arc<ClientConfig>) -> Result<(
     bail!("no handshake after {FLIGHTS_MAX} flights")
 }
 
-/// Nanoseconds that this thread has run.
+/// Returns the CPU time of this thread in nanoseconds.
 fn now() -> u64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64

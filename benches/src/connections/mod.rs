@@ -1,4 +1,5 @@
-//! `revoq-bench connections`: what a handshake costs a broker node and other servers, and what an idle connection holds.
+//! `revoq-bench connections`: CPU time per handshake and memory per idle connection, for a broker node and
+//! other servers.
 
 mod floor;
 
@@ -13,56 +14,57 @@ use crate::machine::Machine;
 use crate::servers::{Kind, LOGIN, Server, Servers, Transport};
 use crate::statistics::Median;
 
-/// Memory is read when nothing has happened for so long.
+/// Idle time before memory usage is read.
 const SETTLE: Duration = Duration::from_millis(1_500);
-/// Handshakes in memory, beside those of each server: the machine's speed changes.
+/// In-memory baseline handshakes. They are repeated for each server because the machine's speed varies.
 const FLOOR: usize = 500;
 
-/// How many, how often.
+/// Options of `revoq-bench connections`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
-    /// Servers, in the order in which they take turns.
+    /// Servers to measure, in this order.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Kind::Revoq, Kind::Mosquitto, Kind::Rumqttd])]
     servers: Vec<Kind>,
-    /// Threads of the broker node that serve connections; one less than processors by default. mosquitto has one.
+    /// Worker threads of the broker node; by default one fewer than the number of CPUs. mosquitto has one.
     #[arg(long)]
     worker_threads: Option<usize>,
-    /// Connections that stay and say nothing. 0: this is left out.
+    /// Idle connections to open. 0 skips this measurement.
     #[arg(long, default_value_t = 10_000)]
     connections: usize,
-    /// Handshakes of each kind, each with its CONNECT; the connections stay until the last is done. 0: this is left out.
+    /// Handshakes of each kind, each followed by CONNECT. Connections stay open until the last handshake
+    /// completes. 0 skips this measurement.
     #[arg(long, default_value_t = 5_000)]
     handshakes: usize,
-    /// Handshakes at a time: devices come back together.
+    /// Concurrent handshakes, as when many devices reconnect at once.
     #[arg(long, default_value_t = 16)]
     threads: usize,
-    /// Rounds of handshakes. Idle connections are opened before the first.
+    /// Rounds of handshakes. Idle connections are measured before the first round.
     #[arg(long, default_value_t = 3)]
     runs: usize,
 }
 
-/// What one server was seen to need in one round.
+/// The results for one server in one round.
 #[derive(Debug, Serialize)]
 struct Measured {
     server: Kind,
     round: usize,
-    /// Microseconds of the server for each full handshake, from TCP to CONNACK.
+    /// Server CPU time per full handshake, from TCP connect to CONNACK, in microseconds.
     full_us: Option<f64>,
-    /// The same of clients that say their password as well, which the node knows by then.
+    /// Like `full_us`, for clients that also send a password that the node has already cached.
     login_us: Option<f64>,
-    /// The same of resumed ones; absent where the server does not resume.
+    /// Like `full_us`, for resumed handshakes. `None` if the server does not support resumption.
     resumed_us: Option<f64>,
-    /// And for the end of a connection: DISCONNECT, `close_notify`, FIN.
+    /// Server CPU time to close a connection: DISCONNECT, `close_notify`, FIN.
     end_us: Option<f64>,
-    /// The server's side of both in memory, by the TLS library alone.
+    /// Server CPU time per full handshake in the TLS library alone, in memory.
     floor_full_us: Option<f64>,
     floor_resumed_us: Option<f64>,
     full_per_s: Option<f64>,
-    /// KiB, resident and private, for each connection.
+    /// Private resident memory per connection, in KiB.
     idle_kib: Option<f64>,
 }
 
-/// Measures every server in turn, prints a table and a line of JSON.
+/// Measures each server in turn, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     ensure!(arguments.runs > 0, "--runs: 0 is none");
     ensure!(arguments.threads > 0, "--threads: 0 is none");
@@ -80,7 +82,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         for server in &servers.running {
             match measure(arguments, server, round).await {
                 Ok(measured) => runs.push(measured),
-                // Of a rival it is a result too; the others go on.
+                // Another server's failure is a result too, so continue with the rest.
                 Err(error) if server.kind != Kind::Revoq => println!("{}: {error:#}", server.kind),
                 Err(error) => return Err(error),
             }
@@ -92,7 +94,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
 }
 
 async fn measure(arguments: &Arguments, server: &Server, round: usize) -> Result<Measured> {
-    // First: later ones would find memory that others have left.
+    // Measured first, because later connections would reuse memory that earlier ones freed.
     let idle_kib =
         if round == 0 && arguments.connections > 0 { Some(idle(arguments, server).await?) } else { None };
     let (mut full, mut login, mut resumed, mut end, mut full_per_s) = (None, None, None, None, None);
@@ -156,7 +158,7 @@ async fn idle(arguments: &Arguments, server: &Server) -> Result<f64> {
     Ok(kib)
 }
 
-/// Servers inherit this.
+/// Raises the file descriptor limit, which the servers inherit.
 fn raise_descriptors(connections: usize) -> Result<()> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);

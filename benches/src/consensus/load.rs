@@ -1,4 +1,4 @@
-//! What comes: messages for each session in turn, and what the sessions have finished.
+//! The workload: messages for each session in turn, and the sessions' reports of finished messages.
 
 use std::time::{Duration, Instant};
 
@@ -8,18 +8,18 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::messages::{Entry, position};
 
-/// How often a session tells what it has finished.
+/// How often a session reports its finished messages.
 const REPORT_EVERY: Duration = Duration::from_millis(200);
-/// Bytes of reports in one entry, so that it stays below the limit of a command.
+/// The maximum size of the reports in one entry, which keeps it below the command size limit.
 const REPORT_BYTES_MAX: usize = 256 * 1024;
 
-/// Sessions that take everything at once.
+/// Sessions that finish every message immediately.
 pub(super) struct Load {
-    /// By session, what it has and has not reported.
+    /// For each session, the positions of messages that it has received but not yet reported.
     sessions: Vec<Vec<u64>>,
-    /// Whom the next message is for.
+    /// The session that receives the next message.
     next: usize,
-    /// Who reports next, and when.
+    /// The session that reports next, at `due`.
     reporter: usize,
     due: Instant,
     noise: SmallRng,
@@ -31,7 +31,7 @@ impl Load {
         Load { sessions: vec![Vec::new(); sessions], next: 0, reporter: 0, due: Instant::now(), noise }
     }
 
-    /// A command with so many messages, and the sessions that they are for.
+    /// Returns a command that stores `messages` messages, and the sessions that receive them.
     pub(super) fn command(&mut self, messages: usize) -> (Bytes, Vec<u32>) {
         let sessions = self.sessions.len();
         let whom = (self.next..self.next + messages).map(|session| session % sessions);
@@ -41,7 +41,7 @@ impl Load {
         (entry.encode(|message| self.noise.fill_bytes(message)), entry.stored)
     }
 
-    /// Of those whose time has come.
+    /// Collects the reports that are due.
     fn finished(&mut self) -> Vec<(u32, Vec<u64>)> {
         let (now, mut bytes, mut finished) = (Instant::now(), 0, Vec::new());
         let step = REPORT_EVERY / u32::try_from(self.sessions.len()).unwrap_or(u32::MAX);
@@ -57,12 +57,12 @@ impl Load {
         finished
     }
 
-    /// Messages that no entry has finished yet.
+    /// Returns the number of messages that no entry has finished yet.
     pub(super) fn unfinished(&self) -> usize {
         self.sessions.iter().map(Vec::len).sum()
     }
 
-    /// The entry at `index` is committed: its messages reach their sessions.
+    /// Delivers the messages of the committed entry at `index` to their sessions.
     pub(super) fn stored(&mut self, index: u64, sessions: &[u32]) {
         for (place, session) in (0..).zip(sessions) {
             self.sessions[*session as usize].push(position(index, place));

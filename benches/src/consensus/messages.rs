@@ -1,28 +1,28 @@
-//! The machine: rows of messages, as a replicated queue keeps them.
+//! A state machine that stores messages in rows, as a replicated queue does.
 
 use anyhow::{Context as _, Result};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use revoq_consensus::{Applied, Machine};
 use revoq_rows::{ReadError, Reader, Write};
 
-/// Bytes of a message.
+/// The size of a message.
 pub(super) const MESSAGE_BYTES: usize = 100;
-/// Publisher, expiry and number of readers: as long as they are beside a real message.
+/// A placeholder for publisher, expiry and reader count, as large as the metadata of a real message.
 const ABOUT: [u8; 12] = [1; 12];
-/// Messages of one entry are told apart by so many places.
+/// Positions reserved for the messages of one entry.
 const PLACES: u64 = 4096;
 
-/// What has become of messages: those that come, and those that their sessions have finished.
+/// A log entry: new messages, and messages that their sessions have finished.
 #[derive(Default)]
 pub(super) struct Entry {
-    /// The sessions that a message is for, one each.
+    /// The recipient session of each new message.
     pub(super) stored: Vec<u32>,
-    /// By session, the positions of what it has finished.
+    /// The positions of finished messages, by session.
     pub(super) finished: Vec<(u32, Vec<u64>)>,
 }
 
 impl Entry {
-    /// As a command. The messages are made of `noise`, so that nothing can be compressed.
+    /// Encodes the entry as a command. `noise` fills the messages, so that they are incompressible.
     pub(super) fn encode(&self, mut noise: impl FnMut(&mut [u8])) -> Bytes {
         let mut command = BytesMut::new();
         command.put_u32(count(&self.stored));
@@ -46,14 +46,14 @@ fn count<T>(list: &[T]) -> u32 {
     u32::try_from(list.len()).expect("an entry has no more than fit into a command")
 }
 
-/// Where the message at `place` of entry `index` stands among all.
+/// Returns the global position of the message at `place` in entry `index`.
 pub(super) fn position(index: u64, place: u64) -> u64 {
     index * PLACES + place
 }
 
-/// Stores messages by position and names them by session. Each row is put once and deleted once.
+/// Stores messages by position and indexes them by session. Each row is put once and deleted once.
 pub(super) struct Messages {
-    /// Reads the rows that a real one would have to look at.
+    /// Whether to read the rows that a real state machine would need.
     pub(super) reads: bool,
 }
 
@@ -113,7 +113,7 @@ impl Machine for Messages {
     }
 }
 
-/// As long as those of a tenant's rows.
+/// Builds a key as long as the key of a tenant's row.
 fn key(kind: u8, session: u32, position: u64) -> Vec<u8> {
     let mut key = vec![0, 0, 0, 1, kind];
     if kind != b'M' {
@@ -125,7 +125,7 @@ fn key(kind: u8, session: u32, position: u64) -> Vec<u8> {
     key
 }
 
-/// How many messages `reader` still has.
+/// Counts the messages that remain in `reader`.
 pub(super) fn left(reader: &dyn Reader) -> Result<usize> {
     let (from, to) = (key(b'M', 0, 0), key(b'N', 0, 0));
     Ok(reader.scan(&from, &to, usize::MAX).context("reading what is left")?.len())

@@ -1,4 +1,4 @@
-//! `revoq-bench consensus`: what a message costs the replicas that keep it.
+//! `revoq-bench consensus`: the cost of storing a message on the replicas.
 
 mod load;
 mod messages;
@@ -16,45 +16,46 @@ use crate::statistics::Median;
 use messages::MESSAGE_BYTES;
 use run::{MESSAGES_MAX, Pace, Run};
 
-/// How full, how long, how often.
+/// Options of `revoq-bench consensus`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
-    /// Messages in an entry of the log, measured one after the other, as fast as the replicas take them.
+    /// Messages per log entry. Each value is measured in turn, at the highest rate that the replicas accept.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256, 1_024])]
     messages: Vec<usize>,
-    /// Messages a second instead: an entry has what has come.
+    /// Use a fixed rate in messages per second instead. Each entry holds the messages that have arrived.
     #[arg(long)]
     rate: Option<usize>,
-    /// Milliseconds between two entries at least.
+    /// Minimum interval between two entries, in milliseconds.
     #[arg(long, default_value_t = 0)]
     gap_ms: u64,
-    /// Entries at a time.
+    /// Maximum number of entries in flight.
     #[arg(long, default_value_t = 4)]
     in_flight: usize,
-    /// Sessions that the messages are for, in turn. Each tells five times a second what it has finished.
+    /// Sessions that receive the messages in turn. Each reports its finished messages five times per second.
     #[arg(long, default_value_t = 1_000)]
     sessions: usize,
-    /// Look at rows before they are written, as whoever judges a command has to.
+    /// Read rows before writing them, as a state machine that validates commands must.
     #[arg(long)]
     reads: bool,
-    /// Threads of each replica.
+    /// Threads per replica.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Length of a measurement.
+    /// Duration of a measurement.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
-    /// What comes before it and does not count.
+    /// Warm-up time before each measurement, in milliseconds.
     #[arg(long, default_value_t = 1_000)]
     warm_ms: u64,
     /// Measurements of each kind.
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// Where the stores are made: a disk, not a file system in memory. The folder for temporary files by default.
+    /// Directory for the stores; by default the temporary directory. Use a disk, not an in-memory file
+    /// system.
     #[arg(long)]
     folder: Option<PathBuf>,
 }
 
-/// The line of JSON.
+/// The JSON output.
 #[derive(Serialize)]
 struct Line<'a> {
     bench: &'static str,
@@ -63,7 +64,7 @@ struct Line<'a> {
     runs: &'a [Run],
 }
 
-/// Measures each way to fill entries, prints a table and a line of JSON.
+/// Measures each entry size or the fixed rate, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     for (name, value) in [
         ("runs", arguments.runs),

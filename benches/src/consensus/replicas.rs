@@ -1,4 +1,4 @@
-//! Three replicas in this process, each with a store, threads and a port of its own.
+//! Three in-process replicas, each with its own store, threads and port.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -28,13 +28,13 @@ impl Dial for Plaintext {
     }
 }
 
-/// Replicas that run.
+/// Running replicas.
 pub(super) struct Replicas {
     running: Vec<(Runtime, Group<Messages>, Store)>,
 }
 
 impl Replicas {
-    /// The first one leads.
+    /// Starts the replicas and waits until the first is the leader.
     pub(super) async fn start(folder: &Path, threads: usize, reads: bool) -> Result<Replicas> {
         let mut replicas = Replicas { running: Vec::new() };
         for node in 1..=3 {
@@ -62,7 +62,7 @@ impl Replicas {
         &self.running[0].1
     }
 
-    /// Returns when their files are closed.
+    /// Stops the replicas and waits until their files are closed.
     pub(super) async fn stop(self) {
         for (runtime, group, store) in self.running {
             runtime.shutdown_background();

@@ -1,4 +1,4 @@
-//! One measurement: a time of entries, one after the other, some at a time.
+//! One measurement: proposes entries for a fixed time, with several in flight.
 
 use std::path::Path;
 use std::pin::pin;
@@ -16,31 +16,31 @@ use super::replicas::Replicas;
 use crate::statistics::Spread;
 use crate::usage::cpu_us;
 
-/// In one entry at most, as it must stay below the limit of a command.
+/// The maximum number of messages per entry, which keeps it below the command size limit.
 pub(super) const MESSAGES_MAX: usize = 3_500;
 
 /// How entries are filled.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) enum Pace {
-    /// With so many messages each, as fast as they are taken.
+    /// This many messages per entry, as fast as the replicas accept them.
     Full(usize),
-    /// With what has come at so many messages a second.
+    /// Messages arrive at this rate per second, and each entry takes those that are pending.
     Steady(usize),
 }
 
-/// What came of one measurement.
+/// The results of one measurement.
 #[derive(Debug, Serialize)]
 pub(super) struct Run {
     pub(super) pace: Pace,
     pub(super) messages_per_s: f64,
     pub(super) entries_per_s: f64,
-    /// Microseconds of processor time for a message: all replicas and the proposer.
+    /// CPU time per message of all replicas and the proposer, in microseconds.
     pub(super) cpu_us: f64,
-    /// From the first message of an entry until the entry is applied at the leader.
+    /// Time from the arrival of an entry's first message until the leader has applied the entry.
     pub(super) latency: Spread,
 }
 
-/// Starts replicas with empty stores in `folder`, and stops them.
+/// Starts replicas with empty stores in `folder`, runs one measurement, and stops them.
 pub(super) async fn run(arguments: &Arguments, pace: Pace, folder: &Path) -> Result<Run> {
     let replicas = Replicas::start(folder, arguments.threads, arguments.reads).await?;
     let mut proposer =
@@ -63,7 +63,7 @@ struct Proposer<'a> {
 }
 
 impl Proposer<'_> {
-    /// Proposes for this long, and waits until everything is applied.
+    /// Proposes entries for `time`, then waits until all are applied.
     async fn propose(&mut self, time: Duration) -> Result<Run> {
         let (begun, cpu) = (Instant::now(), cpu_us(std::process::id())?);
         let (mut sent, mut messages, mut latencies) = (0, 0, Vec::new());
@@ -105,7 +105,8 @@ impl Proposer<'_> {
         })
     }
 
-    /// The next outcome; `None` where there is none yet and it is time to look for messages, or none at all.
+    /// Waits for the next outcome. Returns `None` if no entry is in flight or it is time to poll for
+    /// messages.
     async fn next<F: Future>(&self, flying: &mut FuturesOrdered<F>, over: bool) -> Option<F::Output> {
         if over || (matches!(self.pace, Pace::Full(_)) && !flying.is_empty()) {
             return flying.next().await;
@@ -121,7 +122,7 @@ impl Proposer<'_> {
         }
     }
 
-    /// How many messages the next entry gets.
+    /// Returns the number of messages for the next entry.
     fn due(&self, begun: Instant, sent: usize) -> usize {
         match self.pace {
             Pace::Full(messages) => messages,
@@ -132,7 +133,7 @@ impl Proposer<'_> {
         }
     }
 
-    /// When the oldest message of the next entry came.
+    /// Returns the arrival time of the oldest message in the next entry.
     fn since(&self, begun: Instant, sent: usize) -> Instant {
         match self.pace {
             Pace::Full(_) => Instant::now(),

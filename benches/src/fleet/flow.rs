@@ -1,4 +1,4 @@
-//! A session that publishes to itself, and counts what was acknowledged and what came.
+//! A session that publishes to itself and counts acknowledgements and deliveries.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::Client;
 
-/// What a flow saw.
+/// The counters of one flow.
 #[derive(Default)]
 pub(crate) struct Tally {
     pub(crate) acknowledged: u64,
@@ -20,10 +20,10 @@ pub(crate) struct Tally {
     pub(crate) broken: bool,
 }
 
-/// How long a flow waits for the last messages after it was told to stop.
+/// How long a stopped flow waits for messages in flight.
 const DRAIN: Duration = Duration::from_secs(5);
 
-/// Subscribes to a topic of its own.
+/// Subscribes to the flow's own topic.
 pub(crate) async fn subscribe(client: &mut Client, topic: &str) -> Result<()> {
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
     let subscribe = Subscribe {
@@ -39,7 +39,7 @@ pub(crate) async fn subscribe(client: &mut Client, topic: &str) -> Result<()> {
     }
 }
 
-/// Publishes a message each `every` until `stop`, then waits for what is on its way.
+/// Publishes at the interval `every` until `stop` is cancelled, then waits for messages in flight.
 pub(crate) async fn run(mut client: Client, topic: Topic, every: Duration, stop: CancellationToken) -> Tally {
     let mut tally = Tally::default();
     let mut sent = 0;
@@ -69,7 +69,7 @@ pub(crate) async fn run(mut client: Client, topic: Topic, every: Duration, stop:
             }
         }
     };
-    // What has not come by then is lost, and counted so.
+    // Messages that have not arrived by the deadline count as lost.
     let _ = tokio::time::timeout(DRAIN, drain).await;
     tally
 }

@@ -1,7 +1,7 @@
-//! Clients in processes of their own, so that neither their descriptors nor their memory are the brokers'.
+//! Clients in separate processes, so that their file descriptors and memory are not attributed to brokers.
 //!
-//! The parent writes one [`Job`] as a line of JSON; the worker opens its sessions and answers a line for each
-//! [`Report`]. When the parent closes the worker's standard input, the worker reports its flows and ends.
+//! The parent writes one [`Job`] as a line of JSON. The worker opens its sessions and writes one line per
+//! [`Report`]. When the parent closes the worker's standard input, the worker reports its flows and exits.
 
 mod flow;
 mod process;
@@ -14,56 +14,56 @@ use serde::{Deserialize, Serialize};
 pub(crate) use process::Fleet;
 pub(crate) use work::worker;
 
-/// A certificate chain and its key, DER.
+/// A certificate chain and its key, in DER.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Leaf {
     pub(crate) chain: Vec<Vec<u8>>,
     pub(crate) key: Vec<u8>,
 }
 
-/// What a worker is to do.
+/// The parameters of a worker.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
-    /// Told apart in client identifiers.
+    /// The prefix of client identifiers.
     pub(crate) name: String,
-    /// DER.
+    /// The trusted root certificate, in DER.
     pub(crate) root: Vec<u8>,
     pub(crate) brokers: Vec<SocketAddr>,
     pub(crate) leaves: Vec<Leaf>,
-    /// Idle sessions: session `i` uses leaf `i % leaves` and broker `(i / leaves + i) % brokers`, so that the sessions of one
-    /// certificate are spread over the brokers.
+    /// The number of idle sessions. Session `i` uses leaf `i % leaves` and broker
+    /// `(i / leaves + i) % brokers`, so that the sessions of one certificate are spread over the brokers.
     pub(crate) sessions: usize,
-    /// Sessions that publish to themselves at QoS 1, as many a broker.
+    /// The number of sessions per broker that publish to themselves at QoS 1.
     pub(crate) flows: usize,
     /// Milliseconds between two messages of a flow.
     pub(crate) flow_every_ms: u64,
 }
 
-/// What a worker says.
+/// A message from a worker to its parent.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Report {
     /// All sessions are open.
     Open,
-    /// Something failed; the run is void.
+    /// The worker failed, so the run is invalid.
     Failed(String),
     /// A session ended.
     Closed {
-        /// The leaf that it used.
+        /// The index of the session's leaf certificate.
         leaf: usize,
-        /// The broker that it was connected to.
+        /// The index of the session's broker.
         broker: usize,
-        /// On [`crate::clock::now_ns`].
+        /// When the session ended, by [`crate::clock::now_ns`].
         at_ns: u64,
-        /// Of the broker's DISCONNECT; 0 for none.
+        /// The reason code of the broker's DISCONNECT, or 0 if there was none.
         reason: u8,
     },
-    /// The last word: all flows together.
+    /// The final report, with the totals of all flows.
     Flows {
-        /// Acknowledged by the broker.
+        /// Messages that the broker acknowledged.
         acknowledged: u64,
-        /// Acknowledged and not delivered.
+        /// Messages that were acknowledged but not delivered.
         lost: u64,
-        /// Flows that ended before they were told to.
+        /// Flows that ended before they were stopped.
         broken: u64,
     },
 }

@@ -1,11 +1,11 @@
-//! The parent's side of a worker.
+//! The parent's handle to a worker process.
 
 use anyhow::{Result, bail};
 
 use super::{Job, Report};
 use crate::process::Process;
 
-/// A worker process. It ends when this is dropped.
+/// A worker process, killed on drop.
 pub(crate) struct Fleet(Process);
 
 impl Fleet {
@@ -19,12 +19,12 @@ impl Fleet {
         }
     }
 
-    /// The next report; `None` once the worker has ended.
+    /// Reads the next report. Returns `None` once the worker has exited.
     pub(crate) async fn next(&mut self) -> Result<Option<Report>> {
         self.0.hear().await
     }
 
-    /// Tells the worker to stop; the reports that it had not said yet.
+    /// Stops the worker and returns its remaining reports.
     pub(crate) async fn stop(mut self) -> Result<Vec<Report>> {
         self.0.close_input();
         let mut rest = Vec::new();

@@ -1,4 +1,4 @@
-//! The worker's side.
+//! The worker process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::clock::now_ns;
 /// Handshakes in flight: enough to keep two cores busy.
 const OPENING: usize = 32;
 
-/// A worker process: one job, then the end.
+/// Runs one job, then exits the process.
 pub(crate) async fn worker() -> Result<()> {
     let mut input = BufReader::new(tokio::io::stdin());
     let mut line = String::new();
@@ -31,7 +31,7 @@ pub(crate) async fn worker() -> Result<()> {
     match open(&job, &reports, &stop).await {
         Ok((flows, _sessions)) => {
             reports.send(Report::Open)?;
-            // Its end is the parent's word to stop.
+            // The parent closes standard input to stop the worker.
             input.read_to_end(&mut Vec::new()).await?;
             stop.cancel();
             let tallies = flows.join_all().await;
@@ -40,7 +40,7 @@ pub(crate) async fn worker() -> Result<()> {
         Err(error) => reports.send(Report::Failed(format!("{error:#}")))?,
     }
     drop(reports);
-    // Sessions that still live hold a sender: they have nothing more to say.
+    // Live sessions still hold a sender, so the printer may never finish. They have nothing to report.
     let _ = tokio::time::timeout(Duration::from_millis(500), printer).await;
     std::process::exit(0)
 }
@@ -93,7 +93,7 @@ async fn open(
         let reports = reports.clone();
         sessions.spawn(async move {
             let reason = client.ended().await;
-            // The parent may be gone.
+            // The parent may have exited.
             let _ = reports.send(Report::Closed { leaf, broker, at_ns: now_ns(), reason });
         });
     }
@@ -109,7 +109,7 @@ async fn open(
     Ok((flows, sessions))
 }
 
-/// TLS 1.3 without resumption: each session is a full handshake.
+/// Configures TLS 1.3 without resumption, so that each session does a full handshake.
 fn tls(root: &[u8], leaf: &Leaf) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(root.to_vec()))?;

@@ -1,4 +1,4 @@
-//! What a publisher and a subscriber keep in mind.
+//! The state of publishers and subscribers.
 
 use anyhow::{Context, Result, bail};
 use revoq_mqtt::{PacketType, QoS};
@@ -6,12 +6,11 @@ use revoq_mqtt::{PacketType, QoS};
 use super::order::Stream;
 use super::wire::{Frame, Stamp, Template, put_ack};
 
-/// One publisher.
 pub(super) struct Publisher {
     template: Template,
     qos: QoS,
     pub(super) sent: u64,
-    /// By PUBACK or PUBCOMP, or written off.
+    /// Messages that were acknowledged by PUBACK or PUBCOMP, or written off.
     acknowledged: u64,
     written_off: u64,
 }
@@ -40,26 +39,25 @@ impl Publisher {
         Ok(())
     }
 
-    /// Messages that the server still has to acknowledge.
+    /// Returns the number of messages that the server has yet to acknowledge.
     pub(super) fn unacknowledged(&self) -> u64 {
         if self.qos == QoS::AtMostOnce { 0 } else { self.sent - self.acknowledged }
     }
 
-    /// Waits for no acknowledgement any more.
+    /// Stops waiting for outstanding acknowledgements.
     pub(super) fn write_off(&mut self) {
         self.written_off += self.unacknowledged();
         self.acknowledged = self.sent;
     }
 
-    /// Messages whose acknowledgement did not come.
+    /// Returns the number of messages whose acknowledgement did not arrive.
     pub(super) fn never_acknowledged(&self) -> u64 {
         self.written_off + self.unacknowledged()
     }
 }
 
-/// One subscriber.
 pub(super) struct Subscriber {
-    /// The publisher of the first stream; those of the others follow.
+    /// The publisher of the first stream. The other streams belong to consecutive publishers.
     first: usize,
     streams: Vec<Stream>,
 }
@@ -69,7 +67,7 @@ impl Subscriber {
         Subscriber { first, streams: (0..publishers).map(|_| Stream::default()).collect() }
     }
 
-    /// What it has of a publisher.
+    /// Returns the stream of messages from `publisher`.
     pub(super) fn of(&self, publisher: usize) -> Option<&Stream> {
         self.streams.get(publisher.checked_sub(self.first)?)
     }
@@ -91,7 +89,7 @@ impl Subscriber {
         }
     }
 
-    /// Acknowledges what is to be acknowledged.
+    /// Appends the acknowledgement that `frame` requires, if any.
     pub(super) fn answer(frame: &Frame<'_>, out: &mut Vec<u8>) {
         match *frame {
             Frame::Publish { qos: 1, packet_id, .. } => put_ack(PacketType::PubAck, packet_id, out),
@@ -104,7 +102,7 @@ impl Subscriber {
     }
 }
 
-/// The stamp of a message.
+/// Returns the stamp of a PUBLISH, or `None` for a PUBREL.
 pub(super) fn stamped(frame: &Frame<'_>) -> Result<Option<Stamp>> {
     match frame {
         Frame::Publish { payload, .. } => Stamp::read(payload).map(Some),

@@ -1,19 +1,19 @@
-//! What became of the messages of a run.
+//! Delivery counters of a run.
 
 use serde::{Deserialize, Serialize};
 
-/// Added up over all publishers and subscribers.
+/// Totals over all publishers and subscribers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Counts {
-    /// Deliveries that were due: messages sent, times their subscribers.
+    /// Expected deliveries: messages sent, multiplied by their subscribers.
     pub(crate) expected: u64,
-    /// Of those, that came.
+    /// Expected deliveries that arrived.
     pub(crate) delivered: u64,
     pub(crate) lost: u64,
     pub(crate) duplicated: u64,
-    /// Came after a later one of the same publisher.
+    /// Messages that arrived after a later message from the same publisher.
     pub(crate) reordered: u64,
-    /// Messages of QoS 1 and 2 that the server did not acknowledge to their publisher.
+    /// QoS 1 and 2 messages that the server did not acknowledge to their publisher.
     pub(crate) unacknowledged: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The loop: what is readable is read, what the window or the clock allows is published, what waits is written.
+//! The event loop: reads input, publishes as the window and rate allow, and flushes output.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,14 +20,14 @@ use crate::statistics::Spread;
 use crate::usage::cpu_us;
 
 const SCRATCH: usize = 128 * 1024;
-/// The loop turns at least so often.
+/// The longest time that one iteration waits for events.
 const TURN: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 const TIMER: u64 = u64::MAX;
-/// The timer of a rate fires no more often; then several messages are due at once.
+/// The minimum timer interval. At higher rates, several messages are due per tick.
 const TICK_MIN_NS: u64 = 50_000;
-/// Messages of QoS 0 that nothing was heard of for so long are lost, and no place in the window is kept for them.
+/// After this long without input, outstanding QoS 0 messages count as lost and free their window slots.
 const STALLED_NS: u64 = 1_000_000_000;
-/// The same of others: a server may lose the log that keeps them, and find it again.
+/// The same timeout for QoS 1 and 2. It is longer because a server may temporarily lose its message log.
 const STALLED_ACKNOWLEDGED_NS: u64 = 10_000_000_000;
 
 struct Drive<'a> {
@@ -38,18 +38,18 @@ struct Drive<'a> {
     scratch: Vec<u8>,
     /// Publishers, then subscribers.
     links: Vec<Link>,
-    /// The socket takes no more for now.
+    /// For each link, whether the socket's send buffer is full.
     blocked: Vec<bool>,
     publishers: Vec<Publisher>,
     subscribers: Vec<Subscriber>,
     latency: Histogram<u64>,
     deliveries: u64,
-    /// When the last message or acknowledgement came.
+    /// When the last message or acknowledgement arrived.
     heard: u64,
     pace: Option<Pace>,
 }
 
-/// A message each `every`, of each publisher in turn.
+/// Sends one message every `every_ns`, from each publisher in turn.
 struct Pace {
     begun: u64,
     every_ns: u64,
@@ -167,7 +167,7 @@ impl<'a> Drive<'a> {
         Ok(())
     }
 
-    /// Publishes nothing more, and waits for what is under way.
+    /// Waits for the messages in flight without publishing more.
     fn drain(&mut self) -> Result<()> {
         while self.is_under_way() && now_ns() < self.heard + 2 * self.stalled_ns() {
             self.turn()?;
@@ -184,7 +184,7 @@ impl<'a> Drive<'a> {
         (0..self.publishers.len()).any(unheard)
     }
 
-    /// Writes, waits, reads.
+    /// Runs one iteration: writes, waits for events, and reads.
     fn turn(&mut self) -> Result<()> {
         for n in 0..self.links.len() {
             if self.links[n].has_output() && !self.blocked[n] && !self.links[n].flush()? {
@@ -251,13 +251,13 @@ impl<'a> Drive<'a> {
         Ok(())
     }
 
-    /// What every subscriber has of a publisher, or nobody waits for any more.
+    /// Returns how many of a publisher's messages all its subscribers have received or stopped waiting for.
     fn seen(&self, publisher: usize) -> u64 {
         let audience = &self.subscribers[self.audience(publisher)];
         audience.iter().filter_map(|one| one.of(publisher)).map(Stream::seen).min().unwrap_or_default()
     }
 
-    /// The subscribers of a publisher.
+    /// Returns the indexes of a publisher's subscribers.
     fn audience(&self, publisher: usize) -> Range<usize> {
         match self.job.shape {
             Shape::FanOut => 0..self.job.clients,
@@ -291,7 +291,7 @@ impl<'a> Drive<'a> {
         }
     }
 
-    /// Messages that a publisher may send now.
+    /// Returns how many messages a publisher may send now.
     fn room(&self, n: usize) -> u64 {
         let publisher = &self.publishers[n];
         let under_way = (publisher.sent - self.seen(n)).max(publisher.unacknowledged());

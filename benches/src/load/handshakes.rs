@@ -1,4 +1,4 @@
-//! Connections that are opened, one after the other, and then closed.
+//! Measures opening and then closing TLS connections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,16 +10,16 @@ use super::link::{Link, in_threads, tls};
 use super::{Handshakes, Shaken};
 use crate::usage::cpu_us;
 
-/// Of each thread, before the first that counts: code and tickets are where they should be.
+/// Unmeasured handshakes per thread, which warm up the code and obtain tickets.
 const WARM: usize = 2;
-/// A server has done with the last connection after this.
+/// Time for the server to finish processing the last connection.
 const SETTLE: Duration = Duration::from_millis(300);
 
-/// Opens so many, in some threads, and then closes them.
+/// Opens the job's connections on several threads, then closes them.
 pub(super) fn run(job: &Handshakes) -> Result<Shaken> {
     let credentials = job.target.tls.as_ref().context("a handshake is of TLS")?;
-    // As devices do, each thread keeps the ticket that it was given: out of one store they would take each other's, and
-    // find none now and then.
+    // Each thread keeps its own ticket, as a device does. With a shared store, threads would take each
+    // other's tickets and sometimes find none.
     let configs = (0..job.threads).map(|_| tls(credentials, job.resume)).collect::<Result<Vec<_>>>()?;
     close(open(job, &configs, WARM * job.threads, "warm")?);
     let before = settled_cpu_us(job)?;
@@ -39,13 +39,13 @@ pub(super) fn run(job: &Handshakes) -> Result<Shaken> {
     })
 }
 
-/// What the server has used, once it has done what it was asked.
+/// Waits for the server to become idle, then returns its CPU time.
 fn settled_cpu_us(job: &Handshakes) -> Result<f64> {
     std::thread::sleep(SETTLE);
     cpu_us(job.target.process)
 }
 
-/// Those of each thread.
+/// Opens `count` connections and returns them grouped by thread.
 fn open(
     job: &Handshakes,
     configs: &[Arc<ClientConfig>],
@@ -57,7 +57,7 @@ fn open(
     })
 }
 
-/// Closes them in as many threads.
+/// Closes each group of connections on its own thread.
 fn close(links: Vec<Vec<Link>>) {
     std::thread::scope(|scope| {
         for links in links {

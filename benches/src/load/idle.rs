@@ -1,4 +1,4 @@
-//! Connections that stay and say nothing.
+//! Idle connections.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use super::Idle;
 use super::link::{Link, in_threads, tls};
 
-/// Well below the ports that one address has.
+/// Connections per source address, well below the number of ephemeral ports.
 const PER_ADDRESS: usize = 8_000;
 
-/// Opens them, in some threads, from as many loopback addresses as they need.
+/// Opens the connections on several threads, from as many loopback addresses as needed.
 pub(super) fn run(job: &Idle) -> Result<Vec<Link>> {
     let config = job.target.tls.as_ref().map(|credentials| tls(credentials, false)).transpose()?;
     let one = |_, n: usize| {

@@ -1,4 +1,4 @@
-//! One connection, with or without TLS, that blocks while it is opened and does not after that.
+//! A TCP or TLS connection that is blocking during setup and non-blocking afterwards.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -19,11 +19,11 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::wire::{Frame, frame, put};
 use super::{Credentials, Target};
 
-/// What a server does not answer within this, it does not answer.
+/// The read timeout of the socket while it is blocking.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
-/// Longer than any run, so that nothing has to be sent for it; some servers refuse none.
+/// Longer than any run, so that no PINGREQ is needed. Some servers reject a keep-alive of 0.
 const KEEPALIVE_S: u16 = 60_000;
-/// The whole packet.
+/// A complete DISCONNECT packet.
 const DISCONNECT: [u8; 2] = [(PacketType::Disconnect as u8) << 4, 0];
 const OPENING_SCRATCH: usize = 8 * 1024;
 
@@ -31,15 +31,15 @@ const OPENING_SCRATCH: usize = 8 * 1024;
 pub(super) struct Link {
     socket: TcpStream,
     tls: Option<Box<ClientConnection>>,
-    /// Read, and not taken.
+    /// Bytes that were read but not yet consumed.
     input: Vec<u8>,
-    /// To be written, from `written` on; with TLS in clear.
+    /// Plaintext to write, starting at `written`.
     output: Vec<u8>,
     written: usize,
 }
 
 impl Link {
-    /// Connects, from `source` where it is given, and waits for CONNACK with success.
+    /// Connects, from `source` if given, and waits for a successful CONNACK.
     pub(super) fn open(
         target: &Target,
         tls: Option<&Arc<ClientConfig>>,
@@ -80,12 +80,12 @@ impl Link {
         Ok(link)
     }
 
-    /// How TLS was agreed.
+    /// Returns `true` if the TLS session was resumed.
     pub(super) fn is_resumed(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.handshake_kind() == Some(HandshakeKind::Resumed))
     }
 
-    /// Subscribes, and waits until the server has taken it.
+    /// Subscribes and waits for a successful SUBACK.
     pub(super) fn subscribe(&mut self, filter: &str, qos: QoS) -> Result<()> {
         let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
         let subscribe = Subscribe {
@@ -99,7 +99,7 @@ impl Link {
         Ok(())
     }
 
-    /// Says that no more comes: DISCONNECT, `close_notify`, FIN. A server may be quicker, and close first.
+    /// Sends DISCONNECT, `close_notify` and FIN. Errors are ignored, because the server may close first.
     pub(super) fn close(mut self) {
         self.output.extend_from_slice(&DISCONNECT);
         let said = self.flush();
@@ -122,22 +122,22 @@ impl Link {
         }
     }
 
-    /// From now on nothing blocks.
+    /// Switches the socket to non-blocking mode.
     pub(super) fn unblock(&self) -> io::Result<()> {
         self.socket.set_nonblocking(true)
     }
 
-    /// Where packets are appended that [`Link::flush`] writes.
+    /// Returns the buffer of packets for [`Link::flush`] to write.
     pub(super) fn output(&mut self) -> &mut Vec<u8> {
         &mut self.output
     }
 
-    /// Whether something is to be written.
+    /// Returns `true` if output is pending.
     pub(super) fn has_output(&self) -> bool {
         !self.output.is_empty() || self.tls.as_ref().is_some_and(|tls| tls.wants_write())
     }
 
-    /// Writes what waits; true when all of it has left.
+    /// Writes pending output. Returns `true` if all of it was written.
     pub(super) fn flush(&mut self) -> io::Result<bool> {
         if let Some(tls) = &mut self.tls {
             tls.writer().write_all(&self.output)?;
@@ -163,7 +163,7 @@ impl Link {
         Ok(true)
     }
 
-    /// Reads what there is.
+    /// Reads all available input.
     pub(super) fn read(&mut self, scratch: &mut [u8]) -> Result<()> {
         while self.read_once(scratch)? == scratch.len() {}
         Ok(())
@@ -192,12 +192,12 @@ impl Link {
         Ok(count)
     }
 
-    /// What was read.
+    /// Takes the input buffer.
     pub(super) fn take_input(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.input)
     }
 
-    /// Gives it back, without what was taken.
+    /// Restores the input buffer, without its first `taken` bytes.
     pub(super) fn put_back(&mut self, mut input: Vec<u8>, taken: usize) {
         input.drain(..taken);
         self.input = input;
@@ -210,7 +210,8 @@ impl AsFd for Link {
     }
 }
 
-/// Opens `count` connections in some threads, each by the number of its thread and its own; those of each thread.
+/// Opens `count` connections on `threads` threads and returns them grouped by thread. `open` receives the
+/// thread index and the connection index.
 pub(super) fn in_threads(
     threads: usize,
     count: usize,
@@ -228,7 +229,7 @@ pub(super) fn in_threads(
     })
 }
 
-/// TLS 1.3 with X25519, as all servers can.
+/// Configures TLS 1.3 with X25519, which all servers support.
 pub(crate) fn tls(credentials: &Credentials, resume: bool) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from(credentials.root.clone()))?;

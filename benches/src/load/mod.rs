@@ -1,5 +1,7 @@
-//! Clients of any MQTT 3.1.1 server, in a process of their own and as cheap as they can be made: they share the cores with
-//! what is measured. One thread, one epoll, no runtime; packets are written and read in batches.
+//! Load clients for any MQTT 3.1.1 server, in a separate process.
+//!
+//! They share the CPUs with the server under test, so they are as cheap as possible: one thread, one epoll
+//! instance, no async runtime, and batched reads and writes.
 
 mod clients;
 mod counts;
@@ -24,82 +26,82 @@ use crate::statistics::Spread;
 pub(crate) use counts::Counts;
 pub(crate) use link::tls;
 
-/// Where a server is reached, and how.
+/// A server's address and the parameters for connecting to it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Target {
     pub(crate) address: SocketAddr,
-    /// Absent: TCP alone.
+    /// `None` for plain TCP.
     pub(crate) tls: Option<Credentials>,
     /// Username and password of every client.
     pub(crate) login: Option<Box<(String, String)>>,
-    /// The server keeps the session of every client when it leaves.
+    /// Whether clients request persistent sessions.
     pub(crate) is_kept: bool,
-    /// The server's process, whose processor time is read.
+    /// The server's process ID, for reading its CPU time.
     pub(crate) process: u32,
 }
 
-/// What a client shows, and whom it believes.
+/// A client's certificate and trust anchor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Credentials {
-    /// DER.
+    /// The trusted root certificate, in DER.
     pub(crate) root: Vec<u8>,
     pub(crate) leaf: Leaf,
 }
 
-/// Who sends to whom.
+/// The arrangement of publishers and subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Shape {
     /// One publisher, many subscribers to its topic.
     FanOut,
-    /// Many publishers, each with a topic of its own, and one subscriber with a wildcard.
+    /// Many publishers, each with its own topic, and one wildcard subscriber.
     FanIn,
-    /// As many publishers as subscribers, a topic for each pair.
+    /// As many publishers as subscribers, with one topic per pair.
     Pairs,
 }
 
-/// Messages through one server, or from one to another.
+/// A job that sends messages through one server, or from one server to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Messages {
-    /// Of the publishers.
+    /// The server that publishers connect to.
     pub(crate) from: Target,
-    /// Of the subscribers.
+    /// The server that subscribers connect to.
     pub(crate) to: Target,
-    /// Of the servers: their processor time is read.
+    /// The IDs of the server processes whose CPU time is measured.
     pub(crate) processes: Vec<u32>,
-    /// Told apart in client identifiers and topics.
+    /// The prefix of client identifiers and topics.
     pub(crate) name: String,
     pub(crate) shape: Shape,
     pub(crate) qos: u8,
-    /// On the side that has many.
+    /// The number of subscribers (fan-out), publishers (fan-in) or pairs.
     pub(crate) clients: usize,
-    /// Bytes.
+    /// The payload size in bytes.
     pub(crate) payload: usize,
-    /// Messages of one publisher that are under way at most.
+    /// The maximum number of messages in flight per publisher.
     pub(crate) window: usize,
-    /// Deliveries in a second; absent: as many as the window allows.
+    /// Deliveries per second, or `None` for as many as the window allows.
     pub(crate) rate: Option<u32>,
     pub(crate) warm: Duration,
     pub(crate) measured: Duration,
 }
 
-/// What came of it.
+/// The results of a [`Messages`] job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Delivered {
-    /// In the measured time.
+    /// Deliveries during the measured interval.
     pub(crate) deliveries: u64,
     pub(crate) seconds: f64,
-    /// In that time, microseconds.
+    /// Server CPU time during the measured interval, in microseconds.
     pub(crate) server_cpu_us: f64,
-    /// What these clients used themselves.
+    /// CPU time of the load clients during the measured interval, in microseconds.
     pub(crate) clients_cpu_us: f64,
-    /// From the moment before the write to the moment after the read.
+    /// Time from just before the write to just after the read.
     pub(crate) latency: Spread,
-    /// From the first message to the last.
+    /// Counters for the whole job, including warm-up and drain.
     pub(crate) counts: Counts,
 }
 
-/// Connections that are opened, one after the other in each of some threads, and then closed.
+/// A job that opens connections, sequentially on each of several threads, and then closes them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Handshakes {
     pub(crate) target: Target,
@@ -109,20 +111,20 @@ pub(crate) struct Handshakes {
     pub(crate) threads: usize,
 }
 
-/// What they cost.
+/// The results of a [`Handshakes`] job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Shaken {
     pub(crate) count: usize,
-    /// Of those, resumed.
+    /// The number of resumed handshakes.
     pub(crate) resumed: usize,
     pub(crate) seconds: f64,
-    /// From TCP to CONNACK, all together.
+    /// Total server CPU time from TCP connect to CONNACK.
     pub(crate) server_cpu_us: f64,
-    /// From DISCONNECT on.
+    /// Total server CPU time from DISCONNECT onward.
     pub(crate) ends_cpu_us: f64,
 }
 
-/// Connections that stay and say nothing.
+/// A job that opens connections and leaves them idle.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Idle {
     pub(crate) target: Target,
@@ -146,7 +148,7 @@ enum Answer {
     Failed(String),
 }
 
-/// A process of clients. It ends when this is dropped.
+/// A process of load clients, killed on drop.
 pub(crate) struct Load(Process);
 
 impl Load {
@@ -159,7 +161,7 @@ impl Load {
         }
     }
 
-    /// Connects again and again.
+    /// Opens connections and measures their handshakes.
     pub(crate) async fn handshakes(job: Handshakes) -> Result<Shaken> {
         match Load::ask(Job::Handshakes(job)).await?.1 {
             Answer::Shaken(shaken) => Ok(shaken),
@@ -168,7 +170,7 @@ impl Load {
         }
     }
 
-    /// Opens connections; they stay until this is dropped.
+    /// Opens connections that stay open until the returned value is dropped.
     pub(crate) async fn idle(job: Idle) -> Result<Load> {
         match Load::ask(Job::Idle(job)).await? {
             (load, Answer::Open) => Ok(load),
@@ -183,17 +185,17 @@ impl Load {
         Ok((Load(process), answer))
     }
 
-    /// Ends it, and waits until its connections are gone.
+    /// Kills the process and waits until its connections are closed.
     pub(crate) async fn stop(mut self) -> Result<()> {
         self.0.kill().await
     }
 }
 
-/// A process of clients: one job, then the end.
+/// Runs one job, then exits the process when standard input closes.
 pub(crate) async fn worker() -> Result<()> {
     let mut orders = Orders::new();
     let job: Job = orders.next().await?.context("a job")?;
-    // Held until the process ends.
+    // The connections stay open until the process exits.
     let (done, _open) = match tokio::task::spawn_blocking(move || carry_out(job)).await? {
         Ok((done, open)) => (done, open),
         Err(error) => (Answer::Failed(format!("{error:#}")), Vec::new()),

@@ -1,13 +1,13 @@
-//! Whether what one publisher sent reaches one subscriber once, and in order.
+//! Checks that one publisher's messages reach one subscriber exactly once and in order.
 
 use std::collections::BTreeSet;
 
 use super::Counts;
 
-/// What one subscriber has of one publisher, whose messages are numbered from 0.
+/// The messages that one subscriber has received from one publisher, numbered from 0.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
-    /// All below this have come, or are missing.
+    /// Every lower sequence number has arrived or is in `missing`.
     next: u64,
     missing: BTreeSet<u64>,
     delivered: u64,
@@ -16,7 +16,7 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// A message came.
+    /// Records a received message.
     pub(super) fn take(&mut self, sequence: u64) {
         if sequence >= self.next {
             self.missing.extend(self.next..sequence);
@@ -30,18 +30,18 @@ impl Stream {
         }
     }
 
-    /// Messages that are not under way any more.
+    /// Returns the number of messages that are no longer in flight.
     pub(super) fn seen(&self) -> u64 {
         self.next
     }
 
-    /// Nothing below `sent` is waited for any more.
+    /// Stops waiting for sequence numbers below `sent`.
     pub(super) fn write_off(&mut self, sent: u64) {
         self.missing.extend(self.next..sent);
         self.next = self.next.max(sent);
     }
 
-    /// The account, when so many were sent.
+    /// Returns the counters, given that `sent` messages were sent.
     pub(super) fn counts(&self, sent: u64) -> Counts {
         Counts {
             expected: sent,

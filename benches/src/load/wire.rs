@@ -1,5 +1,6 @@
-//! What these clients read and write of MQTT 3.1.1. PUBLISH is the hot one: it is encoded once and stamped for each
-//! message, and read in place.
+//! The subset of MQTT 3.1.1 that the load clients use.
+//!
+//! PUBLISH is the hot path: it is encoded once, stamped for each message, and parsed in place.
 
 use anyhow::{Result, bail, ensure};
 use bytes::{Bytes, BytesMut};
@@ -7,11 +8,11 @@ use revoq_mqtt::{
     Packet, PacketId, PacketType, Peek, Publish, PublishProperties, QoS, Topic, Version, encode, peek,
 };
 
-/// Bytes at the start of each payload: publisher, sequence, time.
+/// The size of the stamp at the start of each payload: publisher, sequence number and time.
 pub(super) const STAMP: usize = 4 + 8 + 8;
 const PACKET_MAX: u32 = 1024 * 1024;
 
-/// A packet, as far as these clients look at it.
+/// A packet, parsed only as far as the load clients need.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Frame<'a> {
     Publish {
@@ -27,12 +28,12 @@ pub(super) enum Frame<'a> {
     Other(PacketType),
 }
 
-/// The first packet of `buffer` and its length; `None` while it is not whole.
+/// Returns the first packet in `buffer` and its length, or `None` if the packet is incomplete.
 pub(super) fn frame(buffer: &[u8]) -> Result<Option<(Frame<'_>, usize)>> {
     let Peek::Frame(size) = peek(buffer, PACKET_MAX)? else { return Ok(None) };
     let Some(kind) = PacketType::of(buffer[0]) else { bail!("no packet type: {:#x}", buffer[0]) };
     let packet = &buffer[..size];
-    // The fixed header ends with the first byte of Remaining Length that has no successor.
+    // The fixed header ends at the first Remaining Length byte without the continuation bit.
     let head = 2 + packet[1..].iter().take_while(|byte| **byte & 0x80 != 0).count();
     let body = &packet[head..];
     let frame = match kind {
@@ -64,7 +65,7 @@ pub(super) fn put_ack(kind: PacketType, packet_id: u16, out: &mut Vec<u8>) {
     out.extend_from_slice(&[(kind as u8) << 4 | flags, 2, high, low]);
 }
 
-/// Appends a packet that is not hot.
+/// Appends a packet with the full codec. Not for the hot path.
 pub(super) fn put(packet: &Packet, out: &mut Vec<u8>) -> Result<()> {
     let mut encoded = BytesMut::new();
     encode(packet, Version::V311, &mut encoded)?;
@@ -72,13 +73,13 @@ pub(super) fn put(packet: &Packet, out: &mut Vec<u8>) -> Result<()> {
     Ok(())
 }
 
-/// What a payload says of its message.
+/// Message metadata, carried at the start of the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     pub(super) publisher: u32,
-    /// From 0.
+    /// Starts at 0.
     pub(super) sequence: u64,
-    /// On [`crate::clock::now_ns`].
+    /// When the message was sent, by [`crate::clock::now_ns`].
     pub(super) sent_ns: u64,
 }
 
@@ -105,7 +106,7 @@ impl Stamp {
     }
 }
 
-/// The PUBLISH of a publisher.
+/// A publisher's pre-encoded PUBLISH.
 #[derive(Debug)]
 pub(super) struct Template {
     bytes: Vec<u8>,
@@ -131,7 +132,8 @@ impl Template {
         Ok(Template { bytes, payload_at, qos })
     }
 
-    /// Appends a message. The packet identifier follows from the sequence: a window is much smaller than 65,535.
+    /// Appends a message. The packet identifier is derived from the sequence number, which is safe because
+    /// the window is smaller than 65,535.
     pub(super) fn put(&self, stamp: Stamp, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&self.bytes);

@@ -1,4 +1,4 @@
-//! Replicas that are a cluster of a run's own.
+//! A cluster of replicas for one run.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::usage::Usage;
 const LED_WITHIN: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What is kept for watchers.
+/// How many changes the replicas retain for watchers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Kept {
     /// See `limits.changes_kept` of a replica.
@@ -32,9 +32,9 @@ impl Default for Kept {
     }
 }
 
-/// A cluster of a run's own, in a folder of its own, each replica a process, with the authority [`AUTHORITY`].
+/// A cluster in a temporary directory, with one process per replica and the authority [`AUTHORITY`].
 pub(crate) struct Cluster {
-    /// `None`: it was killed.
+    /// `None` for a replica that was killed.
     replicas: Vec<Option<Replica>>,
     pub(crate) addresses: Vec<String>,
     tls: Tls,
@@ -42,7 +42,7 @@ pub(crate) struct Cluster {
     folder: TempDir,
 }
 
-/// Replica `n`, with a folder of its own in `folder`.
+/// Returns the parameters of replica `n`, whose data directory is in `folder`.
 fn job(folder: &TempDir, kept: Kept, n: usize) -> Job {
     Job {
         name: format!("replica-{}", n + 1),
@@ -55,7 +55,7 @@ fn job(folder: &TempDir, kept: Kept, n: usize) -> Job {
 }
 
 impl Cluster {
-    /// Founds it, and lets the other replicas join.
+    /// Bootstraps the cluster and joins the other replicas to it.
     pub(crate) async fn start(count: usize, kept: Kept) -> Result<Cluster> {
         let folder = TempDir::new()?;
         let mut first = Replica::start(&job(&folder, kept, 0)).await?;
@@ -78,18 +78,18 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A replica that runs.
+    /// Returns replica `n`, which must be running.
     pub(crate) fn replica(&mut self, n: usize) -> Result<&mut Replica> {
         self.replicas[n].as_mut().with_context(|| format!("replica {} does not run", n + 1))
     }
 
-    /// The replica that leads.
+    /// Waits for a leader and returns it.
     pub(crate) async fn leading(&mut self) -> Result<&mut Replica> {
         let leader = self.leader().await?;
         self.replica(leader)
     }
 
-    /// The number of the replica that leads.
+    /// Waits for a leader and returns its index.
     pub(crate) async fn leader(&mut self) -> Result<usize> {
         let end = tokio::time::Instant::now() + LED_WITHIN;
         while tokio::time::Instant::now() < end {
@@ -105,13 +105,13 @@ impl Cluster {
         bail!("no replica leads within {LED_WITHIN:?}")
     }
 
-    /// To the leader, as the first administrator.
+    /// Connects to the leader as the first administrator.
     pub(crate) async fn leader_channel(&mut self) -> Result<Channel> {
         let leader = self.leader().await?;
         Ok(endpoint(&self.addresses[leader], &self.tls, Options::default())?.connect().await?)
     }
 
-    /// The certificate of the cluster authority, DER.
+    /// Returns the certificate of the cluster authority, in DER.
     pub(crate) fn root(&mut self) -> Result<Vec<u8>> {
         let bundle = Bundle::parse(&self.replica(0)?.bundle()?)?;
         let mut roots =
@@ -119,29 +119,29 @@ impl Cluster {
         roots.pop().context("the bundle has an authority")
     }
 
-    /// Of the replicas that run.
+    /// Returns the process IDs of the running replicas.
     pub(crate) fn processes(&self) -> Vec<u32> {
         self.replicas.iter().flatten().map(Replica::process).collect()
     }
 
-    /// Of each replica that runs; zero for others.
+    /// Returns the resource usage of each replica, or zero for one that is not running.
     pub(crate) fn usage(&self) -> Result<Vec<Usage>> {
         let usage = |replica: &Option<Replica>| replica.as_ref().map_or(Ok(Usage::default()), Replica::usage);
         self.replicas.iter().map(usage).collect()
     }
 
-    /// Microseconds that all replicas together have used.
+    /// Returns the total CPU time of all replicas, in microseconds.
     pub(crate) fn cpu_us(&self) -> Result<u64> {
         Ok(self.usage()?.iter().map(|usage| usage.cpu_us).sum())
     }
 
-    /// Ends a replica as a crash does.
+    /// Kills a replica to simulate a crash.
     pub(crate) async fn kill(&mut self, n: usize) -> Result<()> {
         let mut replica = self.replicas[n].take().context("it runs")?;
         replica.kill().await
     }
 
-    /// Starts a replica again that was killed, at the address that it had.
+    /// Restarts a killed replica at its previous address.
     pub(crate) async fn restart(&mut self, n: usize) -> Result<()> {
         let job = Job { listen: self.addresses[n].parse()?, ..job(&self.folder, self.kept, n) };
         self.replicas[n] = Some(Replica::start(&job).await?);

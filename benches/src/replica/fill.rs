@@ -1,4 +1,4 @@
-//! A state with many certificates, made by the commands that issuing makes.
+//! Fills the state with many certificates, using the same commands as issuance.
 
 use std::time::Instant;
 
@@ -14,14 +14,15 @@ use super::{AUTHORITY, Fill, Filled};
 
 /// Commands in flight: enough that they share commits.
 const IN_FLIGHT: usize = 256;
-/// Certificates of one device.
+/// Certificates per device.
 const PER_DEVICE: usize = 100;
 /// About the size of a certificate that the control plane issues.
 const DER_BYTES: usize = 640;
 const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 
-/// Adds certificates of the authority [`AUTHORITY`], which is there, then suspends some of them one by one. What
-/// stands for a certificate's DER is only as large as one: the state keeps it and hashes it, and does not read it.
+/// Adds certificates under the existing authority [`AUTHORITY`], then suspends some of them individually.
+///
+/// Their DER is filler of a realistic size, because the state stores and hashes it but does not parse it.
 pub(super) async fn fill(replica: &Replica, wanted: Fill) -> Result<Filled> {
     let authority: AuthorityName = AUTHORITY.parse()?;
     let not_after = revoq_control::Clock::system().now().plus(YEAR_MS);
@@ -38,7 +39,7 @@ pub(super) async fn fill(replica: &Replica, wanted: Fill) -> Result<Filled> {
         .context("adding certificates")?;
     let added_s = begun.elapsed().as_secs_f64();
     let begun = Instant::now();
-    // Spread over all of them.
+    // Spread the suspensions evenly over all certificates.
     let step = wanted.certificates / wanted.denied.max(1);
     let suspend = |n: usize| {
         let selector = Selector::Fingerprint(fingerprint(n * step));
@@ -81,7 +82,7 @@ fn certificate(n: usize, authority: &AuthorityName, not_after: Millis) -> NewCer
     }
 }
 
-/// By which certificate `n` of them is known.
+/// Returns the fingerprint of generated certificate `n`.
 pub(crate) fn fingerprint(n: usize) -> Fingerprint {
     Fingerprint::of(&der(n))
 }

@@ -1,4 +1,4 @@
-//! Replicas in processes of their own.
+//! Replicas in separate processes.
 
 mod cluster;
 mod fill;
@@ -17,18 +17,18 @@ pub(crate) use cluster::{Cluster, Kept};
 pub(crate) use fill::fingerprint;
 pub(crate) use work::worker;
 
-/// The authority of the certificates that [`Fill`] makes, in the tenant `default`.
+/// The authority of the certificates that [`Fill`] creates, in the tenant `default`.
 pub(crate) const AUTHORITY: &str = "factory";
 pub(crate) const TENANT: &str = "default";
 
-/// How a replica is started.
+/// The parameters of a replica.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
     pub(crate) name: String,
     pub(crate) data: PathBuf,
-    /// A token, and the replica to join; absent: a new cluster.
+    /// A join token and the address of the replica to join, or `None` to bootstrap a new cluster.
     pub(crate) join: Option<(String, String)>,
-    /// Port 0: a free one.
+    /// Port 0 selects an ephemeral port.
     pub(crate) listen: SocketAddr,
     /// See `limits.changes_kept`.
     pub(crate) changes_kept: u64,
@@ -36,37 +36,37 @@ pub(crate) struct Job {
     pub(crate) changes_in_memory: usize,
 }
 
-/// What a replica is asked.
+/// A request to a replica process.
 #[derive(Debug, Serialize, Deserialize)]
 enum Order {
-    /// A token for one replica.
+    /// Create a join token for one replica.
     ReplicaToken,
-    /// A token for any number of brokers.
+    /// Create a join token for any number of brokers.
     BrokerToken,
-    /// Whether it leads.
+    /// Report whether the replica is the leader.
     Leads,
-    /// When it began to apply these revisions.
+    /// Report when the replica began to apply each of these revisions.
     AppliedAt(Vec<u64>),
-    /// To commit so many certificates, and deny some of them.
+    /// Add certificates and deny some of them.
     Fill(Fill),
-    /// To stop in order.
+    /// Shut down gracefully.
     Stop,
 }
 
-/// A state to make.
+/// The size of the state to generate.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Fill {
     pub(crate) certificates: usize,
-    /// Of those, denied.
+    /// How many of the certificates to deny.
     pub(crate) denied: usize,
 }
 
-/// How long that took.
+/// How long it took to generate the state.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Filled {
     pub(crate) added_s: f64,
     pub(crate) denied_s: f64,
-    /// The revision at which it is done.
+    /// The revision of the last suspension.
     pub(crate) revision: u64,
 }
 
@@ -77,13 +77,13 @@ enum Answer {
     },
     Token(String),
     Leads(bool),
-    /// Nanoseconds of `CLOCK_BOOTTIME`; `None`: not known any more.
+    /// `CLOCK_BOOTTIME` in nanoseconds, or `None` if the time is no longer recorded.
     AppliedAt(Vec<Option<u64>>),
     Filled(Filled),
     Failed(String),
 }
 
-/// A replica in a process of its own. It ends when this is dropped.
+/// A replica process, killed on drop.
 pub(crate) struct Replica {
     process: Process,
     pub(crate) address: String,
@@ -91,7 +91,7 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Starts one.
+    /// Starts a replica and waits for its address.
     pub(crate) async fn start(job: &Job) -> Result<Replica> {
         let mut process = Process::start("replica")?;
         match process.ask(job).await? {
@@ -100,7 +100,7 @@ impl Replica {
         }
     }
 
-    /// The first administrator's bundle, where this replica founded the cluster.
+    /// Reads the first administrator's bundle. Only the replica that bootstrapped the cluster has it.
     pub(crate) fn bundle(&self) -> Result<String> {
         let path = self.data.join("administrator.toml");
         std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
@@ -128,7 +128,7 @@ impl Replica {
         }
     }
 
-    /// When it began to apply each of these, on [`crate::clock::now_ns`].
+    /// Returns when the replica began to apply each revision, by [`crate::clock::now_ns`].
     pub(crate) async fn applied_at(&mut self, revisions: Vec<u64>) -> Result<Vec<Option<u64>>> {
         match self.process.ask(&Order::AppliedAt(revisions)).await? {
             Answer::AppliedAt(moments) => Ok(moments),
@@ -151,12 +151,12 @@ impl Replica {
         Usage::of(self.process.id())
     }
 
-    /// Ends it as a crash does.
+    /// Kills the replica to simulate a crash.
     pub(crate) async fn kill(&mut self) -> Result<()> {
         self.process.kill().await
     }
 
-    /// Stops it in order.
+    /// Shuts the replica down gracefully.
     pub(crate) async fn stop(mut self) -> Result<()> {
         self.process.say(&Order::Stop).await?;
         self.process.wait().await

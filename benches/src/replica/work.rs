@@ -1,4 +1,4 @@
-//! The process of a replica.
+//! The replica process.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use super::fill::fill;
 use super::{Answer, Job, Order};
 use crate::process::{Orders, answer};
 
-/// A run is over well within this time.
+/// Much longer than any run.
 const TOKEN_TTL: Duration = Duration::from_secs(6 * 3_600);
 
-/// A replica process: one job, orders, then the end.
+/// Starts a replica and handles requests until it is stopped.
 pub(crate) async fn worker() -> Result<()> {
     let mut orders = Orders::new();
     let job: Job = orders.next().await?.context("a job")?;

@@ -1,4 +1,4 @@
-//! All sessions of one authority at once, while sessions of another exchange messages.
+//! Cuts all sessions of one authority at once, while the sessions of another exchange messages.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::statistics::Spread;
 /// Certificates of the authority that is not suspended.
 const BYSTANDERS: usize = 20;
 const FLOW_EVERY_MS: u64 = 20;
-/// The flows run so long before the cut and after the last socket.
+/// How long the flows run before the cut and after the last socket has closed.
 const STEADY: Duration = Duration::from_secs(2);
 const CLOSED_WITHIN: Duration = Duration::from_secs(20);
 const FLOOR_SAMPLES: usize = 50;
@@ -26,11 +26,11 @@ pub(crate) struct Run {
     commit_to_all_gates_us: f64,
     /// From the leader's commit to the last gate of each node.
     commit_to_gates_us: Vec<f64>,
-    /// From the leader's commit to the end of the streams of each node's clients.
+    /// From the leader's commit until clients see their sockets close, per node.
     commit_to_socket_closed: Vec<Spread>,
     commit_to_last_socket_us: f64,
     verdict: Verdict,
-    /// Messages of the other sessions.
+    /// Acknowledged messages of the other authority's sessions.
     acknowledged: u64,
     lost: u64,
     broken_flows: u64,

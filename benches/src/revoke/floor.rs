@@ -1,5 +1,7 @@
-//! What no design on this machine goes below: a quorum commit of an empty entry with the same fsync, and a round trip of gRPC
-//! over loopback, measured between the suspensions of the same run.
+//! The lower bound for any design on this machine.
+//!
+//! It is a quorum commit of an empty entry with the same fsync, plus a gRPC round trip over loopback,
+//! measured between the suspensions of the same run.
 
 use anyhow::Result;
 use revoq_proto::v1;
@@ -15,17 +17,17 @@ pub(crate) struct Samples {
     round_trips: Vec<u64>,
 }
 
-/// The floor of a run.
+/// The baseline of a run.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Floor {
     pub(crate) empty_commit: Spread,
     pub(crate) round_trip: Spread,
-    /// The two medians together.
+    /// The sum of the two medians.
     pub(crate) p50_us: f64,
 }
 
 impl Samples {
-    /// One commit, one round trip.
+    /// Measures one commit and one round trip.
     pub(crate) async fn take(&mut self, scene: &Scene) -> Result<()> {
         let started = now_ns();
         scene.cluster.replica(scene.leader)?.commit_empty().await?;

@@ -1,4 +1,4 @@
-//! `revoq-bench revoke`: from a suspension to the gates and sockets that it shuts.
+//! `revoq-bench revoke`: the time from a suspension until gates are shut and sockets are closed.
 
 mod authority;
 mod floor;
@@ -14,10 +14,10 @@ use serde::Serialize;
 use crate::machine::Machine;
 use crate::statistics::{Median, Spread};
 
-/// What is run, how large, how often.
+/// Options of `revoq-bench revoke`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
-    /// One certificate at a time, all sessions of an authority at once, or a root above a small and a large fleet.
+    /// Suspend one certificate at a time, a whole authority, or the root of a small and of a large fleet.
     #[arg(long, value_enum, default_value_t = Scenario::Single)]
     scenario: Scenario,
     /// Replicas of the control plane: 1, 3 or 5.
@@ -29,24 +29,24 @@ pub(crate) struct Arguments {
     /// Live sessions, spread over the brokers.
     #[arg(long, default_value_t = 1_000)]
     sessions: usize,
-    /// Certificates that they use.
+    /// Certificates that the sessions use.
     #[arg(long, default_value_t = 1_000)]
     certificates: usize,
-    /// root: registered certificates of the large fleet. The small one has --certificates.
+    /// root: registered certificates in the large fleet. The small fleet has --certificates.
     #[arg(long, default_value_t = 1_000_000)]
     registered: usize,
-    /// single: certificates suspended, one after the other [default: all].
+    /// single: certificates to suspend, one at a time [default: all].
     #[arg(long)]
     suspensions: Option<usize>,
-    /// authority: sessions per broker of another authority that publish to themselves while the others are cut.
+    /// authority: sessions per broker, under another authority, that publish to themselves during the cut.
     #[arg(long, default_value_t = 20)]
     flows: usize,
-    /// Runs, each with a cluster of its own; root: suspensions in each of the two clusters.
+    /// Runs, each with a new cluster; root: suspensions in each of the two clusters.
     #[arg(long, default_value_t = 5)]
     runs: usize,
 }
 
-/// What is suspended.
+/// The target of the suspension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum Scenario {
@@ -54,24 +54,24 @@ enum Scenario {
     Single,
     /// One authority with all its sessions.
     Authority,
-    /// An external root, above an intermediate and its registered certificates.
+    /// An external root with an intermediate and its registered certificates.
     Root,
 }
 
-/// The sessions of a run, counted at its end.
+/// Session counts at the end of a run.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct Verdict {
-    /// Ended, and their certificate was suspended.
+    /// Sessions that ended after their certificate was suspended.
     cut: usize,
-    /// Ended, and their certificate was not.
+    /// Sessions that ended although their certificate was not suspended.
     wrongly_cut: usize,
-    /// Live, and their certificate was suspended.
+    /// Sessions that stayed live although their certificate was suspended.
     wrongly_left: usize,
-    /// Cut, and told why: DISCONNECT with 0x98.
+    /// Cut sessions that received DISCONNECT with reason code 0x98.
     told_why: usize,
 }
 
-/// The line of JSON.
+/// The JSON output.
 #[derive(Serialize)]
 struct Line<'a, R> {
     bench: &'static str,
@@ -80,7 +80,7 @@ struct Line<'a, R> {
     runs: &'a [R],
 }
 
-/// Runs the scenario as often as it is asked for, prints a table and a line of JSON.
+/// Runs the scenario `--runs` times, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     anyhow::ensure!(arguments.runs > 0, "--runs: 0 is none");
     let machine = Machine::read();
@@ -119,12 +119,12 @@ fn line<R: Serialize>(machine: &Machine, parameters: &Arguments, runs: &[R]) -> 
     Ok(())
 }
 
-/// A row of the table: the median over the runs, and their lowest and highest.
+/// Prints a table row with the median, minimum and maximum over the runs.
 fn row<R>(name: &str, runs: &[R], figure: impl Fn(&R) -> f64) {
     println!("{name:<52} {}", Median::of(runs.iter().map(figure)));
 }
 
-/// Three rows for one node.
+/// Prints the p50, p99 and maximum rows for one node.
 fn node_rows<R>(name: &str, node: usize, runs: &[R], spread: impl Fn(&R) -> Spread) {
     row(&format!("{name}, broker {}, p50", node + 1), runs, |run| spread(run).p50_us);
     row(&format!("{name}, broker {}, p99", node + 1), runs, |run| spread(run).p99_us);
@@ -132,7 +132,7 @@ fn node_rows<R>(name: &str, node: usize, runs: &[R], spread: impl Fn(&R) -> Spre
 }
 
 impl Verdict {
-    /// A session ended whose certificate was suspended.
+    /// Counts a session that ended after its certificate was suspended.
     fn count_cut(&mut self, reason: u8) {
         self.cut += 1;
         self.told_why += usize::from(reason == ReasonCode::AdministrativeAction as u8);

@@ -1,7 +1,7 @@
-//! The fence of a root authority, above a small and above a large fleet of registered certificates.
+//! Measures the fence of a root authority with a small and with a large fleet of registered certificates.
 //!
-//! Both fleets have the same live sessions. A root can be revoked only once, so each cluster first suspends and reactivates it
-//! once per run.
+//! Both fleets have the same live sessions. A root can be revoked only once, so each cluster first suspends
+//! and reactivates it once per run.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::statistics::Median;
 const IN_FLIGHT: usize = 256;
 const CLOSED_WITHIN: Duration = Duration::from_secs(20);
 
-/// One cluster.
+/// The results for one cluster.
 #[derive(Serialize)]
 pub(crate) struct Run {
     registered: usize,
@@ -83,8 +83,8 @@ fn named(name: &str) -> CertificateParams {
     params
 }
 
-/// Commits the commands that `certificate register` would, one device each. Returns `used` of the certificates, spread over
-/// all of them. They share one key, which saves time and changes nothing that is measured.
+/// Commits the commands that `certificate register` would, one per device. Returns `used` evenly spaced
+/// certificates. They share one key, which saves time and does not affect the measurement.
 async fn register(
     scene: &Scene,
     issuer: &Issuer<'_, KeyPair>,
@@ -128,10 +128,11 @@ fn certificate(number: usize, der: Vec<u8>) -> Result<NewCertificate> {
     })
 }
 
-/// Connects the sessions, denies the root, and checks that every session ends. Returns the microseconds until the fence.
+/// Connects the sessions, denies the root, and checks that every session ends. Returns the time until the
+/// fence, in microseconds.
 async fn cut(scene: &Scene, job: &Job, transition: v1::Transition, registered: usize) -> Result<f64> {
     let mut fleet = Fleet::open(job).await?;
-    // The broker nodes report the first use of each certificate, which is not what is measured.
+    // Wait until the broker nodes have reported each certificate's first use, which is not being measured.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let called = Instant::now();
     let credentials = change(scene, transition).await?;

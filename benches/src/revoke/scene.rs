@@ -1,4 +1,4 @@
-//! The cluster of a run, its certificates, and the moments that its parts report.
+//! The cluster of a run, its certificates, and the timestamps that its nodes report.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::fleet::Leaf;
 
 const TENANT: &str = "default";
 
-/// A cluster of a run's own, in a folder of its own, with brokers and replicas in this process.
+/// A cluster in a temporary directory, with brokers and replicas in this process.
 pub(crate) struct Scene {
     pub(crate) cluster: Cluster,
     pub(crate) root: Vec<u8>,
-    /// To the leader.
+    /// A channel to the leader.
     pub(crate) channel: Channel,
     pub(crate) leader: usize,
     _folder: TempDir,
@@ -33,13 +33,13 @@ pub(crate) struct Issued {
     pub(crate) fingerprint: Vec<u8>,
 }
 
-/// The moments of one suspension, on [`now_ns`].
+/// The timestamps of one suspension, by [`now_ns`].
 pub(crate) struct Suspended {
-    /// The call was sent.
+    /// When the request was sent.
     pub(crate) called: u64,
-    /// The leader had learned that it is committed, and began to apply it.
+    /// When the leader learned of the commit and began to apply it.
     pub(crate) committed: u64,
-    /// Each broker's gates for it were shut, in the order of brokers.
+    /// When each broker had shut the affected gates, in broker order.
     pub(crate) gates: Vec<u64>,
 }
 
@@ -77,7 +77,7 @@ impl Scene {
         self.cluster.layout().brokers.iter().map(|broker| broker.tls).collect()
     }
 
-    /// An authority with so many certificates.
+    /// Creates an authority and issues `certificates` certificates from it.
     pub(crate) async fn issue(&self, authority: &str, certificates: usize) -> Result<Vec<Issued>> {
         let request = v1::CreateAuthorityRequest {
             tenant: TENANT.into(),
@@ -95,7 +95,7 @@ impl Scene {
                 ..Default::default()
             };
             let answer = client.issue(request).await?.into_inner();
-            // The leaf alone: brokers know the authority.
+            // Only the leaf is needed, because brokers know the authority.
             let chain = vec![answer.chain.first().context("a chain is answered")?.to_vec()];
             let fingerprint = answer.certificate.context("a certificate is answered")?.fingerprint.to_vec();
             issued.push(Issued { leaf: Leaf { chain, key: answer.private_key.to_vec() }, fingerprint });
@@ -103,7 +103,7 @@ impl Scene {
         Ok(issued)
     }
 
-    /// Suspends, and follows the change to the last gate.
+    /// Suspends the selected credentials and waits until the last gate is shut.
     pub(crate) async fn suspend(&self, selector: v1::selector::Selector) -> Result<Suspended> {
         let brokers = (0..self.cluster.layout().brokers.len()).map(|n| self.cluster.broker(n));
         let sweeps = brokers.map(|broker| Ok(broker?.sweeps())).collect::<Result<Vec<_>>>()?;

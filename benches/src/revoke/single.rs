@@ -1,4 +1,4 @@
-//! One certificate at a time.
+//! Suspends one certificate at a time.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use super::{Arguments, Verdict, node_rows, row};
 use crate::fleet::{Fleet, Job, Report};
 use crate::statistics::Spread;
 
-/// The floor is sampled once in so many suspensions.
+/// The number of suspensions between two baseline samples.
 const FLOOR_EVERY: usize = 5;
-/// A session that is not closed within this is counted as wrongly left.
+/// A session that is still open after this time counts as wrongly left.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
 pub(crate) struct Run {
     floor: Floor,
-    /// From the call to the last gate on the farthest node.
+    /// From the call to the last gate on the slowest node.
     suspension_to_farthest_gate: Spread,
     /// From the leader's commit to each node's gates.
     commit_to_gate: Vec<Spread>,
-    /// From the leader's commit to the end of the stream at each node's clients.
+    /// From the leader's commit until clients see their sockets close, per node.
     commit_to_socket_closed: Vec<Spread>,
-    /// The medians of the farthest gate and of the floor.
+    /// The median time to the last gate, divided by the median baseline.
     ratio_p50: f64,
     verdict: Verdict,
 }
@@ -90,7 +90,7 @@ fn sessions_of(arguments: &Arguments, n: usize) -> usize {
     (arguments.sessions + arguments.certificates - 1 - n) / arguments.certificates
 }
 
-/// Waits for the ends of so many sessions, and judges each.
+/// Waits for `expected` sessions to be cut, and counts each outcome in `verdict`.
 async fn closed(
     fleet: &mut Fleet,
     expected: usize,

@@ -1,4 +1,4 @@
-//! What the other servers and their clients show: P-256 all of it, as the control plane issues.
+//! Certificates for the other servers and their clients. All use P-256, as the control plane's do.
 
 use std::path::{Path, PathBuf};
 
@@ -11,9 +11,9 @@ use rcgen::{
 use crate::fleet::Leaf;
 use crate::load::Credentials;
 
-/// An authority with a server's certificate and a client's, in files and in memory.
+/// An authority with a server certificate and a client certificate, in files and in memory.
 pub(crate) struct Authority {
-    /// Where the files are; servers put theirs beside them.
+    /// The directory of the files. Servers also write their own files there.
     pub(crate) folder: PathBuf,
     pub(crate) root: PathBuf,
     pub(crate) certificate: PathBuf,

@@ -1,5 +1,6 @@
-//! The servers that are measured side by side: a broker node, and others where they are installed. Each is a process of its
-//! own on loopback, with a listener for TCP and one for mutual TLS.
+//! The servers under comparison: a broker node, and other servers if they are installed.
+//!
+//! Each is a separate process on loopback, with one listener for TCP and one for mutual TLS.
 
 mod certificates;
 mod mosquitto;
@@ -38,7 +39,7 @@ struct Line<'a, P, S, R> {
     runs: &'a [R],
 }
 
-/// The line of JSON at the end of a benchmark. Each server has its version beside it.
+/// Prints the final JSON line of a benchmark, including each server's version.
 pub(crate) fn print_line(
     bench: &'static str,
     machine: &Machine,
@@ -50,35 +51,35 @@ pub(crate) fn print_line(
     Ok(())
 }
 
-/// Which server.
+/// A server to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
-    /// `revoq-broker`, beside this program.
+    /// `revoq-broker` from the directory of this binary.
     Revoq,
-    /// The same in a cluster of its own, where the last of 20 statements allows each message.
+    /// `revoq-broker` in a separate cluster, where the last of 20 policy statements allows each message.
     RevoqPolicies,
-    /// From the system.
+    /// The system's mosquitto.
     Mosquitto,
-    /// The same, with what it keeps on disk too.
+    /// mosquitto with persistence enabled.
     MosquittoPersistent,
-    /// From target/rivals/bin, or the search path.
+    /// rumqttd from target/rivals/bin or the search path.
     Rumqttd,
 }
 
-/// With or without TLS.
+/// Plain TCP or TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Transport {
     Tcp,
-    /// TLS 1.3 with certificates on both sides.
+    /// Mutual TLS 1.3.
     Tls,
 }
 
-/// A server that runs. It ends when this is dropped.
+/// A running server, killed on drop.
 pub(crate) struct Server {
     pub(crate) kind: Kind,
-    /// As the server tells it.
+    /// The version that the server reports.
     pub(crate) version: String,
     process: Child,
     id: u32,
@@ -88,7 +89,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Where clients find it.
+    /// Returns the connection parameters for `transport`.
     pub(crate) fn target(&self, transport: Transport) -> Target {
         let (address, tls) = match transport {
             Transport::Tcp => (self.tcp, None),
@@ -97,17 +98,17 @@ impl Server {
         Target { address, tls, login: None, is_kept: false, process: self.id }
     }
 
-    /// Resident and private, KiB.
+    /// Returns the private resident memory in KiB.
     pub(crate) fn memory_kib(&self) -> Result<f64> {
         Ok(Usage::of(self.id)?.memory as f64 / 1_024.0)
     }
 
-    /// Ends it, and waits until it is gone.
+    /// Kills the server and waits for it to exit.
     pub(crate) async fn stop(mut self) -> Result<()> {
         Ok(self.process.kill().await?)
     }
 
-    /// Starts the program and waits until it listens on both addresses.
+    /// Starts the server and waits until it listens on both addresses.
     async fn start(
         kind: Kind,
         version: String,
@@ -135,14 +136,16 @@ impl Server {
 /// All servers of a run.
 pub(crate) struct Servers {
     pub(crate) running: Vec<Server>,
-    /// Those that are not installed, and how they would be.
+    /// Servers that are not installed, with installation instructions.
     pub(crate) missing: Vec<(Kind, String)>,
     control_planes: Vec<ControlPlane>,
     _folder: TempDir,
 }
 
 impl Servers {
-    /// Starts those that are installed, a broker node with so many threads. One that is and does not start is an error.
+    /// Starts the servers that are installed. Fails if an installed server does not start.
+    ///
+    /// `worker_threads` applies to broker nodes only.
     pub(crate) async fn start(kinds: &[Kind], worker_threads: Option<usize>) -> Result<Servers> {
         let folder = TempDir::new()?;
         let authority = Authority::new(folder.path())?;
@@ -171,7 +174,7 @@ impl Servers {
         Ok(servers)
     }
 
-    /// Stops them all, and waits until they are gone.
+    /// Stops all servers and waits for them to exit.
     pub(crate) async fn stop(self) -> Result<()> {
         for server in self.running {
             server.stop().await?;
@@ -182,7 +185,7 @@ impl Servers {
         Ok(())
     }
 
-    /// The line of JSON at the end of a benchmark.
+    /// Prints the final JSON line of a benchmark.
     pub(crate) fn print_line(
         &self,
         bench: &'static str,
@@ -195,7 +198,7 @@ impl Servers {
         print_line(bench, machine, parameters, &servers, runs)
     }
 
-    /// Says what runs and what does not.
+    /// Prints the running and the missing servers.
     pub(crate) fn print(&self) {
         for server in &self.running {
             println!("{:<14} {}", server.kind, server.version);
@@ -227,16 +230,16 @@ impl std::fmt::Display for Transport {
     }
 }
 
-/// Addresses of loopback that were free a moment ago.
+/// Returns loopback addresses that were free a moment ago.
 fn free<const N: usize>() -> Result<[SocketAddr; N]> {
-    // All at once, so that they differ.
+    // Bind all at once, so that the ports differ.
     let listeners: Vec<TcpListener> =
         (0..N).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
     let addresses = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>()?;
     Ok(addresses.try_into().expect("as many as were bound"))
 }
 
-/// The first line of what a program says to these arguments; `None` where there is no such program.
+/// Runs `program` and returns the first line of its output, or `None` if it does not exist.
 async fn first_line(program: &Path, arguments: &[&str]) -> Result<Option<String>> {
     let output = match Command::new(program).args(arguments).stdin(Stdio::null()).output().await {
         Ok(output) => output,

@@ -1,4 +1,4 @@
-//! mosquitto, with a configuration of its own.
+//! Runs mosquitto with a generated configuration.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -9,9 +9,9 @@ use tokio::process::Command;
 use super::certificates::Authority;
 use super::{Kind, Server, first_line, free};
 
-/// Starts it; or says how it is installed.
+/// Starts mosquitto, or returns installation instructions if it is missing.
 pub(super) async fn start(authority: &Authority, kind: Kind) -> Result<Result<Server, String>> {
-    // It is no program for users, and may be beyond their search path.
+    // It is installed in `sbin`, which may not be on the user's search path.
     let places = ["mosquitto", "/usr/sbin/mosquitto", "/usr/local/sbin/mosquitto"].map(PathBuf::from);
     for program in places {
         if let Some(version) = first_line(&program, &["-h"]).await? {
@@ -19,7 +19,7 @@ pub(super) async fn start(authority: &Authority, kind: Kind) -> Result<Result<Se
             let path = authority.folder.join("mosquitto.conf");
             std::fs::write(&path, configuration(authority, kind, tcp.port(), tls.port()))?;
             let mut command = Command::new(program);
-            // It warns of root.
+            // Discard the warning about running as root.
             command.arg("-c").arg(path).stderr(Stdio::null());
             let credentials = authority.credentials.clone();
             return Server::start(kind, version, &mut command, (tcp, tls), credentials).await.map(Ok);
@@ -28,8 +28,11 @@ pub(super) async fn start(authority: &Authority, kind: Kind) -> Result<Result<Se
     Ok(Err("not installed; on Debian: apt-get install mosquitto".to_owned()))
 }
 
-/// As quick as it goes: nothing is logged, no message waits for company, and no window or queue is smaller than a broker
-/// node's. Where it keeps something on disk, it writes all of it there each second, and acknowledges messages before that.
+/// Returns a configuration tuned for speed: no logging, no Nagle delay, and no window or queue smaller than a
+/// broker node's.
+///
+/// With persistence, mosquitto writes its whole state to disk every second, and acknowledges messages before
+/// they are written.
 fn configuration(authority: &Authority, kind: Kind, tcp: u16, tls: u16) -> String {
     let Authority { folder, root, certificate, key, .. } = authority;
     let persistence = if kind == Kind::MosquittoPersistent {

@@ -1,4 +1,4 @@
-//! Broker nodes: the program `revoq-broker`, with a control plane.
+//! Runs `revoq-broker` nodes with a control plane.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,26 +15,26 @@ use crate::http::until_ready;
 use crate::load::Credentials;
 use crate::replica::{AUTHORITY, Cluster, Kept, TENANT};
 
-/// Username and password that devices may say beside their certificate.
+/// The username and password that devices may send in addition to their certificate.
 pub(crate) const LOGIN: (&str, &str) = ("device", "pencil");
-/// Of the password.
+/// The SCRAM iteration count of the password.
 const ITERATIONS: u32 = 4_096;
 
-/// What broker nodes need while they run.
+/// The control plane of the broker nodes, and credentials for their clients.
 pub(crate) struct ControlPlane {
     pub(crate) cluster: Cluster,
     credentials: Credentials,
 }
 
 impl ControlPlane {
-    /// 1, 3 or 5 replicas.
+    /// Starts 1, 3 or 5 replicas.
     pub(crate) async fn start(replicas: usize) -> Result<ControlPlane> {
         let mut cluster = Cluster::start(replicas, Kept::default()).await?;
         let credentials = credentials(&mut cluster).await?;
         Ok(ControlPlane { cluster, credentials })
     }
 
-    /// For all clients; the last statement is the one that allows what they publish and subscribe to.
+    /// Applies a policy to all clients. Only its last statement allows the benchmark's topics.
     pub(crate) async fn apply_policy(&mut self) -> Result<()> {
         let others = ('a'..='r').map(|level| format!("allow publish devices/{level}/#\n"));
         let text = format!("allow connect\n{}allow publish,subscribe #\n", others.collect::<String>());
@@ -51,14 +51,14 @@ impl ControlPlane {
         set(self.cluster.leader_channel().await?, key, value).await
     }
 
-    /// The program that is built beside this one.
+    /// Returns the path of `revoq-broker` in the directory of this binary.
     pub(crate) fn program() -> Result<PathBuf> {
         let program = std::env::current_exe()?.with_file_name("revoq-broker");
         ensure!(program.is_file(), "{} is not built: -p revoq-broker --bins", program.display());
         Ok(program)
     }
 
-    /// Starts a node with so many threads, or with as many as it takes by itself. Where its metrics are comes second.
+    /// Starts a node with `worker_threads` threads or its default. Returns the node and its metrics address.
     pub(crate) async fn node(
         &mut self,
         program: &Path,
@@ -96,7 +96,7 @@ async fn set(channel: Channel, key: &str, value: &str) -> Result<()> {
     Ok(())
 }
 
-/// Lets clients come over TCP too, and issues the certificate of those that come over TLS. Their device has a password too.
+/// Allows plain TCP clients, issues a certificate for TLS clients, and sets a password for its device.
 async fn credentials(cluster: &mut Cluster) -> Result<Credentials> {
     let channel = cluster.leader_channel().await?;
     set(channel.clone(), "client_certificate", "optional").await?;
@@ -117,7 +117,7 @@ async fn credentials(cluster: &mut Cluster) -> Result<Credentials> {
         client_id: String::new(),
     };
     v1::passwords_client::PasswordsClient::new(channel).set(request).await?;
-    // The leaf alone: brokers know the authority.
+    // Only the leaf is needed, because brokers know the authority.
     let chain = vec![issued.chain.first().context("a chain is answered")?.to_vec()];
     Ok(Credentials { root: cluster.root()?, leaf: Leaf { chain, key: issued.private_key.to_vec() } })
 }

@@ -1,4 +1,4 @@
-//! rumqttd, with a configuration of its own.
+//! Runs rumqttd with a generated configuration.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -9,10 +9,10 @@ use tokio::process::Command;
 use super::certificates::Authority;
 use super::{Kind, Server, first_line, free};
 
-/// Where `cargo install --root target/rivals` puts it.
+/// Where `cargo install --root target/rivals` puts the binary.
 const INSTALLED: &str = "rivals/bin/rumqttd";
 
-/// Starts it; or says how it is installed.
+/// Starts rumqttd, or returns installation instructions if it is missing.
 pub(super) async fn start(authority: &Authority) -> Result<Result<Server, String>> {
     let this = std::env::current_exe()?;
     let beside = this.ancestors().map(|folder| folder.join(INSTALLED)).find(|program| program.is_file());

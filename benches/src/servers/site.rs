@@ -10,20 +10,20 @@ use crate::http::until_metric;
 /// How many processes a cluster has.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Size {
-    /// Of the control plane: 1, 3 or 5.
+    /// Replicas of the control plane: 1, 3 or 5.
     pub(crate) replicas: usize,
     /// Broker nodes.
     pub(crate) nodes: usize,
 }
 
-/// The nodes of one cluster, all of the same program.
+/// A cluster whose broker nodes all run the same binary.
 pub(crate) struct Site {
     pub(crate) control_plane: ControlPlane,
     pub(crate) nodes: Vec<Server>,
 }
 
 impl Site {
-    /// Starts them, and waits until each has a link to every other.
+    /// Starts the cluster and waits until each node is linked to every other.
     pub(crate) async fn start(program: &Path, size: Size, worker_threads: Option<usize>) -> Result<Site> {
         let mut site = Site { control_plane: ControlPlane::start(size.replicas).await?, nodes: Vec::new() };
         let mut metrics = Vec::new();

@@ -1,4 +1,4 @@
-//! Clients that come for a kept session: each is a claim in the log, which CONNACK waits for.
+//! Measures connecting to persistent sessions. CONNACK waits for each session's claim in the message log.
 
 use anyhow::{Result, ensure};
 use serde::Serialize;
@@ -8,23 +8,23 @@ use super::{Arguments, print_line, row};
 use crate::machine::Machine;
 use crate::usage::cpu_us;
 
-/// Clients, unless others are asked for.
+/// The default number of clients.
 const SESSIONS: usize = 20_000;
 
-/// One round.
+/// The results of one round.
 #[derive(Debug, Serialize)]
 struct Measured {
-    /// Of sessions that begin.
+    /// Claims of new sessions.
     new: Claims,
-    /// Of those that go on.
+    /// Claims of resumed sessions.
     again: Claims,
 }
 
-/// Each is followed by the end of its connection.
+/// The rate and cost of claims, each followed by a disconnect.
 #[derive(Debug, Serialize)]
 struct Claims {
     per_s: f64,
-    /// Of all replicas and broker nodes, for each, microseconds.
+    /// CPU time per claim of all replicas and broker nodes, in microseconds.
     cpu_us: f64,
 }
 

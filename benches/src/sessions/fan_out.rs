@@ -1,5 +1,6 @@
-//! One message to many kept sessions whose clients are away: what the log writes for it, counted on the function by which
-//! every replica applies an entry, over rows in memory.
+//! Measures how much the message log writes for one message to many offline sessions.
+//!
+//! It calls the function that every replica uses to apply an entry, on an in-memory store.
 
 use std::ops::Range;
 
@@ -17,12 +18,12 @@ use super::{Arguments, print_line, visit};
 use crate::machine::Machine;
 use crate::replica::TENANT;
 
-/// Clients, unless others are asked for.
+/// The default number of clients.
 const SESSIONS: usize = 100_000;
 const PROCESS: Process = Process { node: 1, incarnation: [1; 16] };
 const FILTER: &str = "news/+";
 const TOPIC: &str = "news/all";
-/// Clients that come in one entry.
+/// Clients that connect per log entry.
 const TOGETHER: usize = 300;
 const LIMITS: Limits = Limits {
     queue_messages: u64::MAX,
@@ -32,16 +33,16 @@ const LIMITS: Limits = Limits {
     sessions: u64::MAX,
 };
 
-/// What one message came to.
+/// The writes for one message.
 #[derive(Debug, Serialize)]
 struct Written {
     sessions: usize,
     rows: usize,
-    /// Keys and values.
+    /// The total size of keys and values.
     bytes: usize,
 }
 
-/// One replica.
+/// The state of one replica.
 #[derive(Default)]
 struct Log {
     rows: MemoryStore,
@@ -74,7 +75,7 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
 }
 
 impl Log {
-    /// Applies an entry with these commands, and writes what comes of it.
+    /// Applies an entry with these commands and commits its writes.
     fn apply(&mut self, from: Option<Process>, commands: &[Command<'_>]) -> Result<Applied> {
         let mut encoded = Vec::new();
         commands.iter().for_each(|command| command.encode(&mut encoded));
@@ -88,7 +89,7 @@ impl Log {
         Ok(applied)
     }
 
-    /// These clients connect, subscribe and leave.
+    /// Connects, subscribes and disconnects each of `clients`.
     fn come_and_leave(&mut self, clients: Range<usize>) -> Result<()> {
         let names: Vec<String> = clients.map(|client| format!("client-{client}")).collect();
         let claims: Vec<_> = names.iter().map(|name| visit::claim(name)).collect();
@@ -104,7 +105,7 @@ impl Log {
     }
 }
 
-/// Where a session began, and where it was claimed.
+/// Returns the positions at which a session was created and claimed.
 fn claimed_by(effect: &Effect) -> Option<(Position, Position)> {
     match effect {
         Effect::Answer { outcome: Outcome::Claimed { session, claim, .. }, .. } => Some((*session, *claim)),
@@ -112,7 +113,7 @@ fn claimed_by(effect: &Effect) -> Option<(Position, Position)> {
     }
 }
 
-/// As the log stores it.
+/// Encodes a message as the log stores it.
 fn message(payload: usize) -> Result<Vec<u8>> {
     let packet = Packet {
         dup: false,

@@ -1,5 +1,6 @@
-//! A broker node that is nothing but its stream to the log: clients come and leave as fast as the log takes it, without
-//! sockets and handshakes.
+//! A minimal broker node that only has a stream to the message log.
+//!
+//! Its clients connect and disconnect as fast as the log allows, without sockets or handshakes.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -17,29 +18,29 @@ use tonic::transport::Channel;
 
 use super::visit;
 
-/// Frames that are on their way at a time.
+/// The maximum number of frames queued for sending.
 const FRAMES_MAX: usize = 16;
 
 pub(super) struct Gateway {
     line: Line,
     frames: mpsc::Sender<MessagesFrame>,
     heard: Streaming<MessagesFrame>,
-    /// The last answer stands here in the log.
+    /// The log position of the latest response.
     pub(super) last: Position,
 }
 
-/// Clients of one call.
+/// The state of one call to [`Gateway::visit`].
 struct Visits {
     clients: Range<usize>,
     subscribes: bool,
     terms: Bytes,
-    /// By the number of the command that claims its id.
+    /// Clients with a pending claim, by command number.
     claims: HashMap<u64, usize>,
     left: usize,
 }
 
 impl Gateway {
-    /// Opens the stream to a replica. One that does not lead refuses.
+    /// Opens a stream to a replica. Fails if the replica is not the leader.
     pub(super) async fn open(replica: Channel) -> Result<Gateway> {
         let incarnation: [u8; 16] = rand::random();
         let (frames, said) = mpsc::channel(FRAMES_MAX);
@@ -54,7 +55,7 @@ impl Gateway {
         Ok(Gateway { line, frames, heard, last: Position::START })
     }
 
-    /// Each of these clients connects for a kept session, subscribes to a topic of its own if it is to, and leaves.
+    /// Each client claims a persistent session, subscribes to its own topic if `subscribes`, and disconnects.
     pub(super) async fn visit(&mut self, clients: Range<usize>, subscribes: bool) -> Result<Duration> {
         let begun = Instant::now();
         let left = clients.len();

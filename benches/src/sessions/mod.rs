@@ -1,4 +1,4 @@
-//! `revoq-bench sessions`: what sessions cost that outlive every broker node, with `sessions = replicated`.
+//! `revoq-bench sessions`: the cost of persistent sessions with `sessions = replicated`.
 
 mod claims;
 mod fan_out;
@@ -16,37 +16,37 @@ use crate::machine::Machine;
 use crate::servers::print_line;
 use crate::statistics::Median;
 
-/// What is run, how large, how often.
+/// Options of `revoq-bench sessions`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
-    /// What is measured.
+    /// The scenario to measure.
     #[arg(long, value_enum, default_value_t = Scenario::Pairs)]
     scenario: Scenario,
     /// Replicas of the control plane: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: usize,
-    /// Threads of a broker node that serve connections; one less than processors by default.
+    /// Worker threads per broker node; by default one fewer than the number of CPUs.
     #[arg(long)]
     worker_threads: Option<usize>,
     /// fan-out, claims, offline: clients [default: 100000, 20000, 1000000].
     #[arg(long)]
     sessions: Option<usize>,
-    /// pairs: publishers, each with a subscriber of its own.
+    /// pairs: publishers, each with its own subscriber.
     #[arg(long, default_value_t = 200)]
     pairs: usize,
-    /// pairs: messages of one publisher that are under way at most.
+    /// pairs: maximum number of messages in flight per publisher.
     #[arg(long, default_value_t = 40)]
     window: usize,
-    /// pairs, fan-out: bytes of a message, at least 20.
+    /// pairs, fan-out: payload size in bytes, at least 20.
     #[arg(long, default_value_t = 100)]
     payload: usize,
-    /// pairs: milliseconds that are not measured, at the start of each measurement.
+    /// pairs: warm-up time before each measurement, in milliseconds.
     #[arg(long, default_value_t = 2_000)]
     warm_ms: u64,
-    /// pairs: seconds that are measured.
+    /// pairs: duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// pairs: do without mosquitto.
+    /// pairs: skip the comparison with mosquitto.
     #[arg(long)]
     alone: bool,
     /// Rounds.
@@ -54,21 +54,21 @@ pub(crate) struct Arguments {
     runs: usize,
 }
 
-/// What is measured.
+/// A scenario to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 enum Scenario {
-    /// Messages of QoS 1, each to a kept session whose client is there.
+    /// QoS 1 messages, each to a connected client with a persistent session.
     Pairs,
-    /// One message to many sessions whose clients are away.
+    /// One message to many offline sessions.
     FanOut,
-    /// Clients that connect for a kept session.
+    /// Clients that connect with a persistent session.
     Claims,
-    /// Memory and starts, with many sessions whose clients are away.
+    /// Memory usage and restart time with many offline sessions.
     Offline,
 }
 
-/// Runs the scenario, prints a table and a line of JSON.
+/// Runs the scenario, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     ensure!(arguments.runs > 0, "--runs: 0 is none");
     let machine = Machine::read();
@@ -81,7 +81,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     }
 }
 
-/// A row of the table: the median over the runs, and their lowest and highest.
+/// Prints a table row with the median, minimum and maximum over the runs.
 fn row<'a, R: 'a>(name: &str, runs: impl IntoIterator<Item = &'a R>, figure: impl Fn(&R) -> f64) {
     println!("  {name:<52} {}", Median::of(runs.into_iter().map(figure)));
 }

@@ -1,4 +1,4 @@
-//! Sessions whose clients are away: what they hold in memory, and how long a replica takes to start with them.
+//! Measures the memory usage of offline sessions, and how long a replica takes to restart with them.
 
 use std::time::{Duration, Instant};
 
@@ -15,30 +15,30 @@ use crate::machine::Machine;
 use crate::replica::TENANT;
 use crate::usage::Usage;
 
-/// Clients, unless others are asked for.
+/// The default number of clients.
 const SESSIONS: usize = 1_000_000;
-/// Memory is read when nothing has happened for so long.
+/// Idle time before memory usage is read.
 const SETTLE: Duration = Duration::from_secs(3);
 const SERVES_WITHIN: Duration = Duration::from_secs(300);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What came of one restart.
+/// The results of one restart.
 #[derive(Debug, Serialize)]
 struct Started {
-    /// From the start of the process until it answers with everything that was there.
+    /// Time from process start until the replica serves all of its previous state.
     seconds: f64,
-    /// Bytes for each session, resident and private.
+    /// Private resident memory per session, in bytes.
     memory: f64,
 }
 
-/// What a process has beside what it had without sessions, for each session.
+/// The results of a run. Memory is the increase over the same process without sessions.
 #[derive(Debug, Serialize)]
 struct Filled {
     sessions: usize,
     filled_s: f64,
-    /// Bytes, of the broker node with the most, ...
+    /// Bytes per session on the broker node that uses the most.
     node_memory: f64,
-    /// ... and of the replica with the most.
+    /// Bytes per session on the replica that uses the most.
     replica_memory: f64,
     restarts: Vec<Started>,
 }
@@ -85,7 +85,7 @@ fn memory(processes: &[u32]) -> Result<Vec<f64>> {
     processes.iter().map(|process| Ok(Usage::of(*process)?.memory as f64)).collect()
 }
 
-/// Kills a replica and starts it; the seconds until it has everything up to `last`.
+/// Kills and restarts a replica. Returns the seconds until it has caught up to `last`.
 async fn restart(scene: &mut Scene, n: usize, tls: &Tls, last: Position) -> Result<f64> {
     let cluster = &mut scene.site.control_plane.cluster;
     cluster.kill(n).await?;

@@ -1,5 +1,7 @@
-//! Messages of QoS 1 between pairs of clients, with the subscriber's session kept: a quorum has each on disk before it is
-//! acknowledged. Publishers are at one broker node, subscribers at the other.
+//! Measures QoS 1 messages between pairs of clients whose subscribers have persistent sessions.
+//!
+//! A quorum has each message on disk before it is acknowledged. Publishers connect to one broker node and
+//! subscribers to the other.
 
 use std::time::Duration;
 
@@ -12,23 +14,23 @@ use crate::load::{Counts, Delivered, Load, Messages, Shape, Target};
 use crate::machine::Machine;
 use crate::servers::{Kind, Servers, Transport};
 
-/// Rates are whole, and none is 0.
+/// Rates are integers and must not be 0.
 const RATE_MIN: f64 = 1.0;
 
-/// One server in one round.
+/// The results for one server in one round.
 #[derive(Debug, Serialize)]
 struct Measured {
     server: Kind,
     round: usize,
-    /// Messages for each second of processor time, as fast as they go.
+    /// Messages per second of CPU time, at saturation.
     per_core: f64,
     messages_per_s: f64,
     saturated: Delivered,
-    /// At half that rate.
+    /// The results at half the saturation rate.
     halved: Delivered,
 }
 
-/// Where a server is reached, and all its processes.
+/// A server's endpoints and the IDs of all its processes.
 struct Route {
     server: Kind,
     from: Target,

@@ -1,4 +1,4 @@
-//! A cluster that keeps sessions in its log.
+//! A cluster that stores sessions in the message log.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use crate::load::{Idle, Load, Target};
 use crate::servers::{ControlPlane, Site, Size, Transport};
 use crate::watchers::Door;
 
-/// The log has to be founded before it can serve anybody.
+/// Allows time to bootstrap the message log, which must happen before any client is served.
 const SERVES_WITHIN: Duration = Duration::from_secs(30);
 const NODES: usize = 2;
 
@@ -32,27 +32,27 @@ impl Scene {
         Ok(scene)
     }
 
-    /// A broker node, for clients without TLS whose sessions are kept.
+    /// Returns a broker node as a target for plain TCP clients with persistent sessions.
     pub(super) fn kept(&self, node: usize) -> Target {
         Target { is_kept: true, ..self.site.nodes[node].target(Transport::Tcp) }
     }
 
-    /// The processes of all replicas.
+    /// Returns the process IDs of the replicas.
     pub(super) fn replicas(&self) -> Vec<u32> {
         self.site.control_plane.cluster.processes()
     }
 
-    /// The processes of the broker nodes.
+    /// Returns the process IDs of the broker nodes.
     pub(super) fn nodes(&self) -> Vec<u32> {
         (0..NODES).map(|node| self.kept(node).process).collect()
     }
 
-    /// Both.
+    /// Returns the process IDs of the replicas and the broker nodes.
     pub(super) fn processes(&self) -> Vec<u32> {
         [self.replicas(), self.nodes()].concat()
     }
 
-    /// Another broker node, which only talks to the log.
+    /// Joins an additional broker node that only talks to the message log.
     pub(super) async fn gateway(&mut self) -> Result<(Tls, Gateway)> {
         let cluster = &mut self.site.control_plane.cluster;
         let token = cluster.leading().await?.broker_token().await?;
@@ -69,7 +69,7 @@ impl Scene {
         Err(refused.context("there are replicas")?)
     }
 
-    /// Waits until a node lets clients in.
+    /// Waits until a node accepts clients.
     async fn until_served(&self, node: usize) -> Result<()> {
         let end = Instant::now() + SERVES_WITHIN;
         loop {

@@ -1,4 +1,4 @@
-//! What the log is told of a client that comes and leaves.
+//! Message log commands for a client that connects, subscribes and disconnects.
 
 use bytes::Bytes;
 use revoq_message::SubscriptionTerms;
@@ -14,7 +14,7 @@ fn client(id: &str) -> Client<'_> {
     Client { tenant: TENANT, device: "", id }
 }
 
-/// It connects for a session that is kept.
+/// Claims a persistent session.
 pub(super) fn claim(id: &str) -> Command<'_> {
     Command::Claim(Claim {
         client: client(id),
@@ -28,7 +28,7 @@ pub(super) fn claim(id: &str) -> Command<'_> {
     })
 }
 
-/// It subscribes with QoS 1. The log knows its session by where that began, and by where it was claimed.
+/// Subscribes to `filter`. The log identifies a session by the positions at which it was created and claimed.
 pub(super) fn subscribe<'a>(
     (number, claim): (Position, Position),
     filter: &'a str,
@@ -38,7 +38,7 @@ pub(super) fn subscribe<'a>(
     Command::Subscribe(Subscribe { session, filter, terms, group: None })
 }
 
-/// With which it subscribes, as the log keeps them.
+/// Encodes the terms of a QoS 1 subscription as the log stores them.
 pub(super) fn terms() -> Bytes {
     let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
     let mut terms = Vec::new();
@@ -46,7 +46,7 @@ pub(super) fn terms() -> Bytes {
     terms.into()
 }
 
-/// It leaves.
+/// Detaches the client from its session.
 pub(super) fn detach(id: &str, claim: Position) -> Command<'_> {
     let (client, expiry_s) = (client(id), EXPIRY_S);
     Command::Detach(Detach {

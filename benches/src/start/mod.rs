@@ -1,4 +1,4 @@
-//! `revoq-bench start`: from the start of a broker's process to its readiness, beside many certificates.
+//! `revoq-bench start`: the time from a broker's process start until it is ready, with many certificates.
 
 mod run;
 
@@ -10,27 +10,27 @@ use crate::machine::Machine;
 use crate::replica::{Cluster, Fill, Filled, Kept};
 use crate::statistics::Median;
 
-/// How large, how often.
+/// Options of `revoq-bench start`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
     /// Certificates that the control plane has issued.
     #[arg(long, default_value_t = 1_000_000)]
     certificates: usize,
-    /// Of those, suspended.
+    /// How many of the certificates are suspended.
     #[arg(long, default_value_t = 10_000)]
     denied: usize,
     /// Replicas of the control plane: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: usize,
-    /// Suspensions, one after the other, once the broker is ready.
+    /// Sequential suspensions to measure once the broker is ready.
     #[arg(long, default_value_t = 200)]
     suspensions: usize,
-    /// Brokers that are started, one after the other.
+    /// Brokers to start, one at a time.
     #[arg(long, default_value_t = 5)]
     runs: usize,
 }
 
-/// The line of JSON.
+/// The JSON output.
 #[derive(Serialize)]
 struct Line<'a> {
     bench: &'static str,
@@ -40,7 +40,7 @@ struct Line<'a> {
     runs: &'a [run::Run],
 }
 
-/// Makes the state once, starts brokers beside it, prints a table and a line of JSON.
+/// Generates the state once and starts each broker against it, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     anyhow::ensure!(arguments.runs > 0, "--runs: 0 is none");
     anyhow::ensure!(

@@ -1,4 +1,4 @@
-//! One broker.
+//! Measures the start of one broker.
 
 use std::time::Instant;
 
@@ -15,21 +15,21 @@ use crate::node::{Job, Node};
 use crate::replica::{Cluster, fingerprint};
 use crate::statistics::Spread;
 
-/// What came of one broker.
+/// The results for one broker.
 #[derive(Debug, Serialize)]
 pub(crate) struct Run {
     /// From the start of the process until it has joined.
     pub(crate) member_ms: f64,
-    /// From the start of the process until `/readyz` says yes.
+    /// From the start of the process until `/readyz` returns 200.
     pub(crate) ready_ms: f64,
-    /// Certificates that it knows to be denied.
+    /// Denied certificates in the broker's view.
     pub(crate) denied: f64,
     pub(crate) memory_mib: f64,
-    /// From the leader's commit of one more suspension to its receipt of this broker's ack.
+    /// From the leader's commit of a suspension until it receives this broker's ack.
     pub(crate) commit_to_ack: Spread,
 }
 
-/// Starts broker `n`, and stops it.
+/// Starts broker `n`, measures it, and stops it.
 pub(crate) async fn run(cluster: &mut Cluster, arguments: &Arguments, n: usize) -> Result<Run> {
     let channel = cluster.leader_channel().await?;
     let token = cluster.leading().await?.broker_token().await?;
@@ -60,13 +60,13 @@ pub(crate) async fn run(cluster: &mut Cluster, arguments: &Arguments, n: usize) 
     })
 }
 
-/// Suspends and reactivates certificates that nobody else suspends, one after the other.
+/// Suspends and reactivates otherwise active certificates, one at a time.
 async fn suspend(channel: &Channel, arguments: &Arguments, n: usize) -> Result<Spread> {
     let mut client = CredentialsClient::new(channel.clone());
     let mut times = Vec::new();
     let step = arguments.certificates / arguments.denied.max(1);
     for suspension in 0..arguments.suspensions {
-        // Where each `step`th is denied already, its neighbour is not.
+        // Every `step`th certificate is already denied, so use a neighbour.
         let which = (suspension * step + 1 + n) % arguments.certificates;
         for transition in [v1::Transition::Suspend, v1::Transition::Reactivate] {
             let selector = v1::selector::Selector::Fingerprint(fingerprint(which).0.to_vec().into());

@@ -1,4 +1,4 @@
-//! What is measured: each combination of shape, QoS, transport and pressure.
+//! The measurement matrix: each combination of shape, QoS, transport and pressure.
 
 use clap::ValueEnum;
 use serde::Serialize;
@@ -7,17 +7,17 @@ use super::Traffic;
 use crate::load::Shape;
 use crate::servers::Transport;
 
-/// How hard the publishers push.
+/// How fast the publishers send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Pressure {
     /// As fast as the window allows.
     Saturation,
-    /// So many deliveries in a second.
+    /// A fixed number of deliveries per second.
     Rate,
 }
 
-/// One combination.
+/// One combination of shape, QoS, transport and pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Cell {
     pub(crate) shape: Shape,
@@ -27,7 +27,7 @@ pub(crate) struct Cell {
 }
 
 impl Traffic {
-    /// All combinations that are asked for.
+    /// Returns all requested combinations.
     pub(crate) fn cells(&self) -> Vec<Cell> {
         let mut cells = Vec::new();
         for pressure in &self.pressures {
@@ -45,7 +45,7 @@ impl Traffic {
 }
 
 impl Cell {
-    /// As a part of client identifiers and topics.
+    /// Returns a name for use in client identifiers and topics.
     pub(super) fn name(self) -> String {
         format!("{self}").replace([' ', ','], "")
     }

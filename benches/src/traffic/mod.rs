@@ -1,4 +1,4 @@
-//! What a delivered message costs: the same traffic through everything that is compared, in turn.
+//! Measures the cost per delivered message by sending the same traffic through each server in turn.
 
 mod cell;
 mod report;
@@ -14,69 +14,70 @@ use crate::servers::Transport;
 pub(crate) use cell::{Cell, Pressure};
 pub(crate) use report::Report;
 
-/// Messages that are on their way to one subscriber at most: servers keep no more for a client's task by default.
+/// The maximum number of messages in flight to one subscriber. By default, servers queue no more per client.
 const TO_ONE_MAX: usize = 1_000;
 
-/// What is sent, how large, how often.
+/// Traffic options.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Traffic {
-    /// Threads of a broker node that serve connections; one less than processors by default. mosquitto has one.
+    /// Worker threads per broker node; by default one fewer than the number of CPUs. mosquitto has one.
     #[arg(long)]
     pub(crate) worker_threads: Option<usize>,
-    /// Who sends to whom: one to many, many to one, or each to one.
+    /// Traffic shapes: one to many, many to one, or pairs.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Shape::FanOut, Shape::FanIn, Shape::Pairs])]
     shapes: Vec<Shape>,
-    /// 0, 1, 2.
+    /// QoS levels: 0, 1 or 2.
     #[arg(long, value_delimiter = ',', default_values_t = [0, 1])]
     qos: Vec<u8>,
     /// TCP, or mutual TLS 1.3.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Transport::Tcp, Transport::Tls])]
     transports: Vec<Transport>,
-    /// As fast as the window allows, or at a rate.
+    /// Send as fast as the window allows, or at a fixed rate.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Pressure::Saturation, Pressure::Rate])]
     pressures: Vec<Pressure>,
-    /// Clients on the side that has many.
+    /// Number of subscribers (fan-out), publishers (fan-in) or pairs.
     #[arg(long, default_value_t = 50)]
     clients: usize,
-    /// Bytes of a message, at least 20.
+    /// Payload size in bytes, at least 20.
     #[arg(long, default_value_t = 100)]
     payload: usize,
-    /// Messages of one publisher that are under way at most; fewer where 1000 to one subscriber would be passed.
+    /// Maximum number of messages in flight per publisher; reduced to keep at most 1000 in flight per
+    /// subscriber.
     #[arg(long, default_value_t = 200)]
     window: usize,
-    /// Deliveries in a second where the rate is fixed.
+    /// Deliveries per second at the fixed rate.
     #[arg(long, default_value_t = 5_000)]
     rate: u32,
-    /// Milliseconds that are not measured, at the start of each.
+    /// Warm-up time before each measurement, in milliseconds.
     #[arg(long, default_value_t = 500)]
     warm_ms: u64,
-    /// Seconds that are measured.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// Rounds; in each, every cell is measured once at each server.
+    /// Rounds. Each measures every cell once on every server.
     #[arg(long, default_value_t = 3)]
     pub(crate) runs: usize,
 }
 
-/// Which way the messages go.
+/// The path that messages take.
 pub(crate) struct Route {
-    /// To which publishers connect, ...
+    /// The server that publishers connect to.
     pub(crate) from: Target,
-    /// ... and to which subscribers do.
+    /// The server that subscribers connect to.
     pub(crate) to: Target,
-    /// All processes that have a part in it: their processor time is read.
+    /// The IDs of all server processes on the path, whose CPU time is measured.
     pub(crate) processes: Vec<u32>,
 }
 
-/// One cell at one server in one round. `S` says which server.
+/// The results for one cell on one server in one round. `S` identifies the server.
 #[derive(Debug, Serialize)]
 pub(crate) struct Measured<S> {
     cell: Cell,
     server: S,
     round: usize,
-    /// Server processor time, microseconds for each delivery.
+    /// Server CPU time per delivery, in microseconds.
     cpu_us: f64,
-    /// The same of the clients.
+    /// Client CPU time per delivery, in microseconds.
     clients_cpu_us: f64,
     deliveries_per_s: f64,
     delivered: Delivered,

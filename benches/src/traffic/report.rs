@@ -1,4 +1,4 @@
-//! The table.
+//! Prints the results as a table.
 
 use std::fmt::Display;
 
@@ -6,12 +6,12 @@ use super::{Cell, Measured, Pressure, Traffic};
 use crate::load::Counts;
 use crate::statistics::Median;
 
-/// What was measured at some servers.
+/// The results for several servers.
 pub(crate) struct Report<'a, S> {
     pub(crate) runs: &'a [Measured<S>],
-    /// In the order of the rows.
+    /// The servers, in row order.
     pub(crate) servers: &'a [S],
-    /// For a server, of whose processor time to print which multiple whose is, if any.
+    /// Returns the numerator and denominator of the CPU time ratio to print in a server's row, if any.
     pub(crate) compare: fn(S) -> Option<(S, S)>,
 }
 
@@ -59,7 +59,7 @@ impl<S: Copy + PartialEq + Display> Report<'_, S> {
         self.runs.iter().filter(move |run| run.cell == cell && run.server == server)
     }
 
-    /// Processor time of one as a multiple of that of another.
+    /// Returns the median CPU time of `one` divided by that of `other`.
     fn multiple(&self, cell: Cell, one: S, other: S) -> Option<f64> {
         let median = |server| {
             let figures: Vec<f64> = self.of(cell, server).map(|run| run.cpu_us).collect();

@@ -1,4 +1,4 @@
-//! All brokers of a run, in their processes.
+//! All brokers of a run, spread over several processes.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Crowd {
         Ok(Crowd { processes, slow: arguments.slow > 0 })
     }
 
-    /// Every broker opens its stream.
+    /// Makes every broker open its stream.
     pub(crate) async fn watch(&mut self) -> Result<()> {
         for process in &mut self.processes {
             process.watch().await?;
@@ -49,7 +49,7 @@ impl Crowd {
         Ok(())
     }
 
-    /// Every broker drops its connection.
+    /// Makes every broker drop its connection.
     pub(crate) async fn drop_connections(&mut self) -> Result<()> {
         for process in &mut self.processes {
             process.drop_connections().await?;
@@ -57,7 +57,7 @@ impl Crowd {
         Ok(())
     }
 
-    /// The process of the slow ones.
+    /// Returns the process of the slow brokers.
     pub(crate) fn slow(&self) -> Option<&Watchers> {
         self.processes.last().filter(|_| self.slow)
     }
@@ -67,12 +67,12 @@ impl Crowd {
         &mut self.processes[..quick]
     }
 
-    /// How many of the brokers are not slow.
+    /// Returns the number of brokers that are not slow.
     pub(crate) fn quick_brokers(&mut self) -> usize {
         self.quick_mut().iter().map(|process| process.brokers).sum()
     }
 
-    /// What the brokers that are not slow have counted since the last time.
+    /// Takes and resets the counters of the brokers that are not slow.
     pub(crate) async fn quick_tally(&mut self) -> Result<Tally> {
         let mut sum = Tally::default();
         for process in self.quick_mut() {
@@ -81,7 +81,7 @@ impl Crowd {
         Ok(sum)
     }
 
-    /// What all have counted since the last time.
+    /// Takes and resets the counters of all brokers.
     pub(crate) async fn tally(&mut self) -> Result<Tally> {
         let mut sum = Tally::default();
         for process in &mut self.processes {
@@ -98,7 +98,7 @@ impl Crowd {
         Ok(all)
     }
 
-    /// Waits until the standing of every broker is `good`.
+    /// Waits until the status of every broker satisfies `good`.
     pub(crate) async fn until(
         &mut self,
         what: &str,
@@ -127,7 +127,7 @@ impl Crowd {
         self.processes.last_mut().filter(|_| self.slow).context("there are slow ones")
     }
 
-    /// Waits until every slow one has acknowledged this event.
+    /// Waits until every slow broker has acknowledged the event at `revision`.
     pub(crate) async fn slow_until(&mut self, revision: u64, limit: Duration) -> Result<()> {
         let slow = self.slow_mut()?;
         let end = tokio::time::Instant::now() + limit;
@@ -143,7 +143,7 @@ impl Crowd {
         Ok(())
     }
 
-    /// Waits until every slow one has a grant on a stream that it asked for since `asked`.
+    /// Waits until every slow broker has a lease grant on a stream that it requested at or after `asked`.
     pub(crate) async fn slow_again(&mut self, asked: u64, limit: Duration) -> Result<()> {
         let slow = self.slow_mut()?;
         let end = tokio::time::Instant::now() + limit;
@@ -156,7 +156,7 @@ impl Crowd {
         Ok(())
     }
 
-    /// Microseconds that all processes together have used.
+    /// Returns the total CPU time of all processes, in microseconds.
     pub(crate) fn cpu_us(&self) -> Result<u64> {
         self.processes.iter().map(|process| Ok(process.usage()?.cpu_us)).sum()
     }

@@ -1,4 +1,4 @@
-//! Events at a steady rate, and when they reached everybody.
+//! Generates events and measures how long they take to reach every broker.
 
 use std::time::Duration;
 
@@ -13,41 +13,42 @@ use super::crowd::Crowd;
 use super::scene::Scene;
 use crate::statistics::Spread;
 
-/// An event that has not reached everybody within this is one that does not.
+/// An event that has not reached a broker within this time counts as missed.
 const REACHES_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Calls in flight of a burst.
+/// The maximum number of calls in flight during a burst.
 const BURST_IN_FLIGHT: usize = 64;
 
-/// When the events of a phase reached everybody.
+/// Delivery statistics for the events of one phase.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Reach {
-    /// From the leader's commit to the moment at which the last broker acknowledged.
+    /// From the leader's commit until the last broker sent its ack.
     pub(crate) commit_to_last_ack: Spread,
-    /// From the leader's commit to the leader's receipt of the last ack, as the fence says; nothing without fences.
+    /// From the leader's commit until it received the last ack, as reported by the fence. Empty without
+    /// fences.
     pub(crate) commit_to_fence: Spread,
-    /// Events that came twice to one broker, or out of order.
+    /// Events that a broker received twice or out of order.
     pub(crate) repeated: u64,
-    /// Events that a broker did not get as events.
+    /// Events that a broker did not receive individually.
     pub(crate) missed: u64,
-    /// Leases that ran out.
+    /// Leases that expired.
     pub(crate) lapsed: u64,
     /// Snapshots that were sent.
     pub(crate) snapshots: u64,
-    /// Calls that were refused or failed.
+    /// Calls that were rejected or failed.
     pub(crate) failed: u64,
 }
 
-/// What the calls of a phase came to.
+/// The results of the calls in one phase.
 #[derive(Default)]
 pub(crate) struct Called {
     pub(crate) revisions: Vec<u64>,
-    /// Nanoseconds from commit to the last ack, where the fence was followed.
+    /// Nanoseconds from commit to the last ack, for calls that waited for the fence.
     fences: Vec<u64>,
     failed: u64,
 }
 
-/// Suspends and reactivates certificates, one after the other, `rate` a second; follows each one's fence if asked to.
+/// Suspends and reactivates certificates at `rate` per second. With `fences`, each call waits for its fence.
 pub(crate) async fn steady(scene: &mut Scene, events: usize, rate: u32, fences: bool) -> Result<Called> {
     let channel = scene.cluster.leader_channel().await?;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
@@ -59,7 +60,7 @@ pub(crate) async fn steady(scene: &mut Scene, events: usize, rate: u32, fences: 
     gather(calls).await
 }
 
-/// As fast as it goes.
+/// Suspends and reactivates certificates as fast as possible.
 pub(crate) async fn burst(scene: &mut Scene, events: usize) -> Result<Called> {
     let channel = scene.cluster.leader_channel().await?;
     let mut calls = JoinSet::new();
@@ -78,7 +79,7 @@ pub(crate) async fn burst(scene: &mut Scene, events: usize) -> Result<Called> {
     Ok(done)
 }
 
-/// The revision, and nanoseconds to the last ack.
+/// Makes one transition. Returns its revision and, with `fence`, the nanoseconds until the last ack.
 async fn call(channel: Channel, request: v1::TransitionRequest, fence: bool) -> Result<(u64, Option<u64>)> {
     let mut client = CredentialsClient::new(channel);
     let revision = client.transition(request).await?.into_inner().revision;
@@ -106,7 +107,7 @@ async fn gather(mut calls: JoinSet<Result<(u64, Option<u64>)>>) -> Result<Called
 impl Called {
     fn take(&mut self, ended: Result<(u64, Option<u64>)>) {
         match ended {
-            // Nothing changed: such an event there is none of.
+            // Revision 0 means that nothing changed, so there is no event.
             Ok((0, _)) => self.failed += 1,
             Ok((revision, fence)) => {
                 self.revisions.push(revision);
@@ -120,7 +121,7 @@ impl Called {
     }
 }
 
-/// Waits until the brokers that are not slow have acknowledged all of these, and says when each was.
+/// Waits until the brokers that are not slow have acknowledged the events, and returns the statistics.
 pub(crate) async fn reach(scene: &mut Scene, crowd: &mut Crowd, called: Called) -> Result<Reach> {
     let brokers = crowd.quick_brokers() as u64;
     let mut tally = crowd.quick_tally().await?;

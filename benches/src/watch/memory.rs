@@ -1,4 +1,4 @@
-//! What of a replica's memory is its watchers'.
+//! Estimates how much of a replica's memory is used for watchers.
 
 use anyhow::Result;
 
@@ -8,19 +8,21 @@ use super::run::served;
 use super::scene::Scene;
 use crate::usage::Usage;
 
-/// What each replica has without watchers. The ring of recent events is full, and how the store's memory grows with what is
-/// committed is known, so that neither is taken for the watchers'.
+/// Each replica's baseline memory usage without watchers.
+///
+/// The ring of recent events is full and the store's growth per change is known, so that neither is
+/// attributed to watchers.
 pub(crate) struct Alone {
-    /// Bytes.
+    /// Memory usage in bytes.
     memory: Vec<f64>,
-    /// Bytes more for each change.
+    /// Growth per change, in bytes.
     growth: Vec<f64>,
-    /// After so many changes.
+    /// The number of changes at which `memory` was read.
     changes: usize,
 }
 
 impl Alone {
-    /// Commits twice as many changes as the ring holds.
+    /// Measures the baseline by committing twice as many changes as the ring holds.
     pub(crate) async fn measure(scene: &mut Scene, ring: usize) -> Result<Alone> {
         burst(scene, ring).await?;
         let full = bytes(&scene.cluster.usage()?);
@@ -30,12 +32,12 @@ impl Alone {
         Ok(Alone { growth: growth.collect(), memory, changes: scene.changes() })
     }
 
-    /// KiB for each watcher now, of the replica where it is most.
+    /// Returns the current memory per watcher in KiB, on the replica where it is highest.
     pub(crate) async fn per_watcher(&self, scene: &Scene, crowd: &mut Crowd) -> Result<f64> {
         self.of(&scene.cluster.usage()?, scene.changes(), crowd).await
     }
 
-    /// The same of what was used after so many changes.
+    /// Returns the highest memory per watcher in KiB, given the `usage` after `changes` changes.
     pub(crate) async fn of(&self, usage: &[Usage], changes: usize, crowd: &mut Crowd) -> Result<f64> {
         let served = served(&crowd.standings().await?, usage.len());
         let since = (changes - self.changes) as f64;

@@ -1,5 +1,6 @@
-//! `revoq-bench watch`: from a commit to the last ack of many brokers, what they cost the replicas, and what happens
-//! when some of them read nothing, and when all of them come at once.
+//! `revoq-bench watch`: the time from a commit to the last ack of many brokers.
+//!
+//! Also measures their load on the replicas, and the effects of stalled brokers and of mass reconnects.
 
 mod crowd;
 mod events;
@@ -14,29 +15,29 @@ use serde::Serialize;
 
 use crate::machine::Machine;
 
-/// How large, how often.
+/// Options of `revoq-bench watch`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
     /// Brokers that watch.
     #[arg(long, default_value_t = 1_000)]
     watchers: usize,
-    /// Of those, brokers that read nothing for a while.
+    /// How many of the brokers are slow: they stop reading for a while.
     #[arg(long, default_value_t = 100)]
     slow: usize,
-    /// Processes of the other brokers.
+    /// Processes for the brokers that are not slow.
     #[arg(long, default_value_t = 2)]
     processes: usize,
     /// Events at the steady rate, each a suspension or reactivation of one certificate, with its fence.
     #[arg(long, default_value_t = 1_000)]
     events: usize,
-    /// Events in a second.
+    /// Events per second.
     #[arg(long, default_value_t = 50)]
     rate: u32,
-    /// Seconds for which the slow ones read nothing.
+    /// Seconds for which the slow brokers stop reading.
     #[arg(long, default_value_t = 8)]
     slow_s: u64,
-    /// Events while the slow ones read nothing for so long that they are cut off; more than `changes-kept`. 0: this is
-    /// left out.
+    /// Events to commit while the slow brokers stall long enough to be disconnected; use more than
+    /// `changes-kept`. 0 skips this phase.
     #[arg(long, default_value_t = 6_000)]
     burst: usize,
     /// See `limits.changes_kept` of a replica.
@@ -45,15 +46,15 @@ pub(crate) struct Arguments {
     /// See `limits.changes_in_memory` of a replica.
     #[arg(long, default_value_t = 2_000)]
     changes_in_memory: usize,
-    /// Milliseconds without events after which memory and processor time are read.
+    /// Idle time before memory usage and CPU time are read, in milliseconds.
     #[arg(long, default_value_t = 3_000)]
     settle_ms: u64,
-    /// Runs, each with a cluster of its own.
+    /// Runs, each with a new cluster.
     #[arg(long, default_value_t = 3)]
     runs: usize,
 }
 
-/// The line of JSON.
+/// The JSON output.
 #[derive(Serialize)]
 struct Line<'a> {
     bench: &'static str,
@@ -62,7 +63,7 @@ struct Line<'a> {
     runs: &'a [run::Run],
 }
 
-/// Runs as often as it is asked for, prints a table and a line of JSON.
+/// Runs the benchmark `--runs` times, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     anyhow::ensure!(arguments.runs > 0, "--runs: 0 is none");
     anyhow::ensure!(arguments.slow < arguments.watchers, "--slow: some must be left that are not");

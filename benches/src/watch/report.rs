@@ -1,4 +1,4 @@
-//! The table.
+//! Prints the results as a table.
 
 use super::events::Reach;
 use super::run::{Gathering, Run};

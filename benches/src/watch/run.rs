@@ -1,4 +1,4 @@
-//! One run: the phases in their order.
+//! The phases of one run.
 
 use std::time::{Duration, Instant};
 
@@ -15,29 +15,29 @@ use crate::replica::Kept;
 use crate::usage::Usage;
 use crate::watchers::Standing;
 
-/// Certificates that change their states: more than there are calls in flight.
+/// Certificates whose state is changed. There are more of them than calls in flight.
 const CERTIFICATES: usize = 200;
-/// Of the events, those that come without any broker, for what a commit alone costs.
+/// To measure the cost of a commit alone, `--events` divided by this are committed before any broker joins.
 const ALONE_PART: usize = 4;
-/// Long enough that a replica's pings of a connection go unanswered, and it is closed.
+/// Long enough for a replica's keep-alive pings to time out, so that it closes the connection.
 const STOPPED: Duration = Duration::from_secs(13);
 const GATHERED_WITHIN: Duration = Duration::from_secs(120);
 
-/// What came of one run.
+/// The results of one run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Run {
-    /// Seconds in which all brokers joined, each with a certificate of its own.
+    /// Seconds until all brokers had joined, each with its own certificate.
     pub(crate) join_s: f64,
-    /// All brokers connect at once, and have nothing yet.
+    /// All brokers connect at once, with empty views.
     pub(crate) connect: Gathering,
     pub(crate) memory: Memory,
     pub(crate) cpu: Cpu,
     pub(crate) steady: Reach,
-    /// The others, while some brokers read nothing.
+    /// Delivery to the other brokers while the slow brokers are stalled.
     pub(crate) beside_slow: Option<Reach>,
-    /// Seconds from the moment at which the slow ones read again until they had acknowledged everything.
+    /// Seconds from resuming the slow brokers until they had acknowledged every event.
     pub(crate) slow_caught_up_s: f64,
-    /// What brokers were given that were cut off because they read nothing, and whose revision is not kept any more.
+    /// Stalled brokers reconnect after they were disconnected and their revision is no longer retained.
     pub(crate) returned: Option<Gathering>,
     /// All brokers lose their connections at once.
     pub(crate) reconnect: Gathering,
@@ -45,52 +45,53 @@ pub(crate) struct Run {
     pub(crate) failover: Gathering,
 }
 
-/// Brokers that come to the replicas at once.
+/// The results of a phase in which many brokers connect at once.
 #[derive(Debug, Serialize)]
 pub(crate) struct Gathering {
-    /// Seconds until the last of them had a grant.
+    /// Seconds until the last broker had a lease grant.
     pub(crate) seconds: f64,
     pub(crate) by_revision: usize,
     pub(crate) by_snapshot: usize,
-    /// Of those that came, how many each replica serves.
+    /// How many of the connecting brokers each replica serves.
     pub(crate) spread: Vec<usize>,
-    /// Streams that were tried.
+    /// Attempts to open a stream.
     pub(crate) streams: u64,
-    /// Leases that ran out meanwhile.
+    /// Leases that expired during the phase.
     pub(crate) lapsed: u64,
 }
 
-/// KiB of one watcher on a replica: what the replicas have more than they would without any watcher, by how many they
-/// serve.
+/// Memory per watcher in KiB, on the replica where it is highest.
+///
+/// This is a replica's increase over its baseline, divided by the number of watchers that it serves.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Memory {
-    /// Of the replica where it is most, once all are connected.
+    /// Once all brokers are connected.
     pub(crate) connected_kib: f64,
-    /// Of the same, after the steady events.
+    /// After the steady events.
     pub(crate) steady_kib: f64,
-    /// While some brokers read nothing.
+    /// While the slow brokers are stalled.
     pub(crate) beside_slow_kib: f64,
-    /// At the end, the last replica's failure aside.
+    /// At the end, before the leader is killed.
     pub(crate) end_kib: f64,
-    /// MiB of each replica without watchers, and at the end.
+    /// Each replica's memory without watchers, in MiB.
     pub(crate) alone_mib: Vec<f64>,
     pub(crate) end_mib: Vec<f64>,
 }
 
-/// Microseconds of processor time of all replicas together.
+/// Total CPU time of all replicas, in microseconds.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Cpu {
-    /// In a second without watchers and events.
+    /// Per second, without watchers or events.
     pub(crate) alone_us: f64,
-    /// Of an event without watchers: three replicas commit it.
+    /// Per event without watchers: the cost of a commit on three replicas.
     pub(crate) event_alone_us: f64,
-    /// In a second, of all watchers together, without events: their leases and connections.
+    /// Per second for all watchers, without events: the cost of their leases and connections.
     pub(crate) watchers_us: f64,
-    /// Of an event with all watchers, its fence included.
+    /// Per event with all watchers, including its fence.
     pub(crate) event_us: f64,
-    /// Of an event for one watcher: what it costs more than without watchers.
+    /// Per event and watcher, in excess of the cost without watchers.
     pub(crate) event_watcher_us: f64,
-    /// Cores in use during the steady events: by the replicas, and by the brokers.
+    /// Cores that the replicas use during the steady events.
     pub(crate) replicas_cores: f64,
     pub(crate) brokers_cores: f64,
 }
@@ -174,8 +175,8 @@ async fn steadily(
     Ok(reach)
 }
 
-/// Some brokers read nothing; then they read on. What the others saw, what the replicas used meanwhile, and the seconds
-/// of catching up.
+/// Stalls the slow brokers, then resumes them. Returns the other brokers' delivery statistics, the replicas'
+/// usage during the stall, and the seconds that the slow brokers took to catch up.
 async fn slowly(
     scene: &mut Scene,
     crowd: &mut Crowd,
@@ -195,7 +196,7 @@ async fn slowly(
     Ok((reach(scene, crowd, called).await?, usage?, caught_up))
 }
 
-/// Some brokers read nothing for so long that they are cut off, while more happens than is kept.
+/// Stalls the slow brokers until they are disconnected, while committing more changes than are retained.
 async fn stopped(scene: &mut Scene, crowd: &mut Crowd, arguments: &Arguments) -> Result<Gathering> {
     crowd.tally().await?;
     let begun = Instant::now();
@@ -209,8 +210,8 @@ async fn stopped(scene: &mut Scene, crowd: &mut Crowd, arguments: &Arguments) ->
     gathering_of(crowd, asked, scene.cluster.addresses.len()).await
 }
 
-/// Waits until all brokers that must come again since `asked` have a grant: all of them, or those of a replica that is
-/// `gone`.
+/// Waits until every broker that had to reconnect since `asked` has a lease grant. If `gone` is set, only the
+/// brokers of that replica had to reconnect.
 async fn gathering(crowd: &mut Crowd, asked: u64, gone: Option<usize>) -> Result<Gathering> {
     crowd
         .until("served again", GATHERED_WITHIN, |standing| {
@@ -246,14 +247,14 @@ fn mib(scene: &Scene) -> Result<Vec<f64>> {
     Ok(scene.cluster.usage()?.iter().map(|usage| usage.memory as f64 / 1_048_576.0).collect())
 }
 
-/// Microseconds in a second, of all replicas together, while nothing happens.
+/// Returns the total CPU time of the idle replicas, in microseconds per second.
 async fn idle(scene: &Scene, settle: Duration) -> Result<f64> {
     let (before, begun) = (scene.cluster.cpu_us()?, Instant::now());
     tokio::time::sleep(settle).await;
     Ok((scene.cluster.cpu_us()? - before) as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// Microseconds of one event, of those that were used since `begun` beyond what is used without events.
+/// Returns the CPU time per event in microseconds, after subtracting the idle usage since `begun`.
 fn share(used: u64, begun: Instant, idle_us: f64, events: usize) -> f64 {
     (used as f64 - idle_us * begun.elapsed().as_secs_f64()) / events.max(1) as f64
 }

@@ -10,14 +10,14 @@ const REPLICAS: usize = 3;
 /// A cluster, and certificates whose state changes.
 pub(crate) struct Scene {
     pub(crate) cluster: Cluster,
-    /// By fingerprint.
+    /// The certificates' fingerprints.
     certificates: Vec<Vec<u8>>,
-    /// How often one of them has changed its state.
+    /// The number of state changes requested so far.
     changes: usize,
 }
 
 impl Scene {
-    /// Three replicas and so many certificates.
+    /// Starts three replicas and issues `certificates` certificates.
     pub(crate) async fn start(kept: Kept, certificates: usize) -> Result<Scene> {
         let mut cluster = Cluster::start(REPLICAS, kept).await?;
         let mut client = v1::certificates_client::CertificatesClient::new(cluster.leader_channel().await?);
@@ -36,7 +36,7 @@ impl Scene {
         Ok(Scene { cluster, certificates: fingerprints, changes: 0 })
     }
 
-    /// How many changes were asked for.
+    /// Returns the number of state changes requested so far.
     pub(crate) fn changes(&self) -> usize {
         self.changes
     }

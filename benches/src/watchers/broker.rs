@@ -1,4 +1,4 @@
-//! One broker: the watch driver of the real one, without what the events are for.
+//! A simulated broker node: it follows the watch protocol like a real one, but does not apply events.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,25 +26,25 @@ const OUTBOUND_MAX: usize = 256;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Of a lease that is not known yet.
+/// The lease duration that is assumed until the first grant.
 const LEASE: Duration = Duration::from_secs(5);
 const RENEWALS: u32 = 3;
 
-/// A broker that is nothing but its watch.
+/// A broker node that only watches.
 pub(super) struct Broker {
     member: Member,
     replicas: Arc<[String]>,
     counts: Arc<Counts>,
     stand: Arc<Stand>,
     incarnation: [u8; 16],
-    /// Its view stands here.
+    /// The revision of its view.
     revision: u64,
     lease: Duration,
-    /// The end of its lease.
+    /// When its lease expires.
     fresh_until: Option<Instant>,
 }
 
-/// What a stream has in hand.
+/// The state of one watch stream.
 struct Stream {
     out: mpsc::Sender<BrokerMessage>,
     renewals: VecDeque<(u64, Instant)>,
@@ -63,12 +63,12 @@ impl Broker {
         Broker { member, replicas, counts, stand, incarnation, revision: 0, lease: LEASE, fresh_until: None }
     }
 
-    /// Watches for ever. Each move of `drops` drops the connection.
+    /// Watches forever. Each change of `drops` drops the connection.
     pub(super) async fn run(mut self, mut drops: watch::Receiver<u64>) -> Result<()> {
         let mut lost = 0;
         let mut pause = PAUSE_MIN;
         loop {
-            // Whatever connections the last one held are closed with it.
+            // Dropping the previous channel closed all its connections.
             let channel = self.channel()?;
             while lost > 0 {
                 let (address, _) = channel.current();
@@ -110,7 +110,7 @@ impl Broker {
         Ok(channel.in_order_of(self.member.node))
     }
 
-    /// One stream, and why it ended.
+    /// Runs one stream and returns why it ended.
     async fn watch(&mut self, replica: Channel) -> Status {
         let (out, outbound) = mpsc::channel(OUTBOUND_MAX);
         let mut stream = Stream { out, renewals: VecDeque::new(), sequence: 0, heard: Instant::now() };
@@ -182,13 +182,13 @@ impl Broker {
             }
             Some(Inbound::Progress(progress)) => self.revision = self.revision.max(progress.revision),
             Some(Inbound::Grant(grant)) => self.grant(stream, grant),
-            // Nobody asks for sessions here.
+            // The benchmark makes none of these requests.
             Some(Inbound::Sessions(_) | Inbound::Tap(_) | Inbound::Publish(_)) | None => {}
         }
         Ok(())
     }
 
-    /// Counts acks of events; each says whether it was new.
+    /// Counts acknowledged events. Each item of `seen` is a revision and whether it was new.
     fn acknowledged(&self, seen: &[(u64, bool)]) {
         let now = now_ns();
         self.counts.with(|tally| {
@@ -230,7 +230,7 @@ impl Stream {
         self.send(Outbound::Renew(Renew { sequence: self.sequence, revision, ..Renew::default() })).await
     }
 
-    /// When the renewal was sent that is granted.
+    /// Returns when the granted renewal was sent.
     fn granted(&mut self, sequence: u64) -> Option<Instant> {
         while let Some((waiting, sent)) = self.renewals.front().copied() {
             if waiting > sequence {

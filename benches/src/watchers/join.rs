@@ -1,4 +1,4 @@
-//! How the brokers become nodes of the cluster.
+//! Joins the brokers to the cluster.
 
 use anyhow::{Context, Result};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -18,7 +18,7 @@ pub(crate) struct Member {
     pub(crate) identity: Identity,
 }
 
-/// All of them, each with a key and a certificate of its own.
+/// Joins all brokers of the job, each with its own key and certificate.
 pub(super) async fn join_all(job: &Job) -> Result<Vec<Member>> {
     let door = Door::new(&job.replicas, &job.token)?;
     stream::iter(0..job.brokers)
@@ -28,7 +28,7 @@ pub(super) async fn join_all(job: &Job) -> Result<Vec<Member>> {
         .await
 }
 
-/// Where nodes join by a token.
+/// A client that joins nodes with a join token.
 pub(crate) struct Door {
     token: String,
     authority_der: Vec<u8>,
@@ -42,7 +42,7 @@ impl Door {
         Ok(Door { token: token.to_owned(), authority_der, channel })
     }
 
-    /// A broker node by this name.
+    /// Joins a broker node named `name`.
     pub(crate) async fn join(&self, name: String) -> Result<Member> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let csr = CertificateParams::default().serialize_request(&key)?.der().to_vec();

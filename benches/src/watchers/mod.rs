@@ -1,5 +1,7 @@
-//! Brokers that are nothing but their watch, many in a process: real nodes of the cluster, each with its own
-//! certificate and its own connection, that acknowledge what they are told at once and keep their lease.
+//! Simulated brokers that only watch, many per process.
+//!
+//! Each is a real node of the cluster, with its own certificate and connection. It acknowledges events
+//! immediately and renews its lease.
 
 mod broker;
 mod join;
@@ -17,28 +19,28 @@ use crate::usage::Usage;
 pub(crate) use join::Door;
 pub(crate) use work::worker;
 
-/// What a process of brokers is made of.
+/// The parameters of a process of brokers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
-    /// Told apart in the names of nodes.
+    /// The prefix of node names.
     pub(crate) name: String,
     pub(crate) brokers: usize,
     /// `host:port` of each replica.
     pub(crate) replicas: Vec<String>,
-    /// For any number of brokers.
+    /// A join token for any number of brokers.
     pub(crate) token: String,
 }
 
-/// What a process of brokers is told.
+/// A request to a process of brokers.
 #[derive(Debug, Serialize, Deserialize)]
 enum Order {
     /// Every broker opens its stream.
     Watch,
-    /// Every broker drops its connection and goes to its next replica, as it does when one is lost.
+    /// Every broker drops its connection and fails over to its next replica, as after a lost connection.
     Drop,
-    /// What was counted since the last time.
+    /// Report and reset the counters.
     Tally,
-    /// How each broker stands.
+    /// Report the status of each broker.
     Standings,
 }
 
@@ -51,27 +53,27 @@ enum Answer {
     Failed(String),
 }
 
-/// What the brokers of a process counted.
+/// The counters of the brokers in one process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tally {
-    /// By the revision of each event.
+    /// Acks, by the revision of their event.
     pub(crate) acknowledged: BTreeMap<u64, Acknowledged>,
-    /// Streams that were opened.
+    /// Attempts to open a stream.
     pub(crate) streams: u64,
-    /// Of those, on which a broker that had something went on by revision.
+    /// Streams on which a broker resumed from its revision without a snapshot.
     pub(crate) resumed: u64,
-    /// Snapshots.
+    /// Snapshots received.
     pub(crate) snapshots: u64,
-    /// Events that came twice to one broker, or out of order.
+    /// Events that a broker received twice or out of order.
     pub(crate) repeated: u64,
-    /// Times that a broker's lease ran out.
+    /// Leases that expired.
     pub(crate) lapsed: u64,
     /// Why streams ended, and how often.
     pub(crate) lost: BTreeMap<String, u64>,
 }
 
 impl Tally {
-    /// Both together.
+    /// Adds the counters of `other`.
     pub(crate) fn add(&mut self, other: Tally) {
         for (revision, more) in other.acknowledged {
             let sum = self.acknowledged.entry(revision).or_default();
@@ -92,34 +94,34 @@ impl Tally {
 /// The acks of one event.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Acknowledged {
-    /// Brokers that gave theirs.
+    /// The number of brokers that acknowledged the event.
     pub(crate) brokers: u64,
-    /// When the last of them did, on [`crate::clock::now_ns`].
+    /// When the last ack was sent, by [`crate::clock::now_ns`].
     pub(crate) last_ns: u64,
 }
 
-/// How one broker stands.
+/// The status of one broker.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Standing {
-    /// The replica of its stream, as an index of [`Job::replicas`].
+    /// The replica that serves its stream, as an index into [`Job::replicas`].
     pub(crate) replica: usize,
-    /// When its present stream was asked for, on [`crate::clock::now_ns`]; 0: there is none.
+    /// When the current stream was requested, by [`crate::clock::now_ns`], or 0 without a stream.
     pub(crate) asked_ns: u64,
-    /// When its first grant came on it; 0: not yet.
+    /// When the first lease grant arrived on the current stream, or 0 if none has.
     pub(crate) granted_ns: u64,
-    /// It got a snapshot on it.
+    /// Whether the current stream delivered a snapshot.
     pub(crate) snapshot: bool,
 }
 
-/// A process of brokers. It ends when this is dropped.
+/// A process of brokers, killed on drop.
 pub(crate) struct Watchers {
     process: Process,
-    /// How many.
+    /// The number of brokers in the process.
     pub(crate) brokers: usize,
 }
 
 impl Watchers {
-    /// Starts a process, whose brokers join: [`Watchers::joined`] waits for that.
+    /// Starts a process whose brokers join the cluster. Use [`Watchers::joined`] to wait for them.
     pub(crate) async fn start(job: &Job) -> Result<Watchers> {
         let mut process = Process::start("watchers")?;
         process.say(job).await?;
@@ -163,7 +165,7 @@ impl Watchers {
         }
     }
 
-    /// Its brokers do nothing and read nothing until [`Watchers::go_on`].
+    /// Suspends the process, so that its brokers read nothing until [`Watchers::go_on`].
     pub(crate) fn pause(&self) -> Result<()> {
         self.process.pause()
     }

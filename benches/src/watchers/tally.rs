@@ -1,11 +1,11 @@
-//! What the brokers of a process count together.
+//! The counters and status of the brokers in one process.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use super::{Standing, Tally};
 
-/// Shared by the brokers of a process.
+/// Counters shared by the brokers in one process.
 #[derive(Debug, Default)]
 pub(super) struct Counts(Mutex<Tally>);
 
@@ -14,13 +14,13 @@ impl Counts {
         count(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// All, and begin anew.
+    /// Returns the counters and resets them.
     pub(super) fn take(&self) -> Tally {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// One broker's [`Standing`], as it writes it.
+/// One broker's [`Standing`] in atomics, which the broker updates.
 #[derive(Debug, Default)]
 pub(super) struct Stand {
     pub(super) replica: AtomicUsize,
@@ -30,7 +30,7 @@ pub(super) struct Stand {
 }
 
 impl Stand {
-    /// A stream is asked for.
+    /// Records that a stream was requested.
     pub(super) fn ask(&self, replica: usize, now_ns: u64) {
         self.granted_ns.store(0, Ordering::SeqCst);
         self.snapshot.store(false, Ordering::SeqCst);
@@ -38,13 +38,13 @@ impl Stand {
         self.asked_ns.store(now_ns, Ordering::SeqCst);
     }
 
-    /// The stream has ended.
+    /// Records that the stream has ended.
     pub(super) fn lose(&self) {
         self.granted_ns.store(0, Ordering::SeqCst);
         self.asked_ns.store(0, Ordering::SeqCst);
     }
 
-    /// A grant came. True if it is the first of the stream.
+    /// Records a lease grant. Returns `true` if it is the first on this stream.
     pub(super) fn grant(&self, now_ns: u64) -> bool {
         self.granted_ns.compare_exchange(0, now_ns, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }

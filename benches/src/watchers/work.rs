@@ -1,4 +1,4 @@
-//! The process of brokers.
+//! The worker process that runs simulated brokers.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::tally::{Counts, Stand};
 use super::{Answer, Job, Order};
 use crate::process::{Orders, answer};
 
-/// A process of brokers: they join, then it obeys until nothing more is said.
+/// Joins the brokers, then handles requests until standard input closes.
 pub(crate) async fn worker() -> Result<()> {
     let mut orders = Orders::new();
     let job: Job = orders.next().await?.context("a job")?;

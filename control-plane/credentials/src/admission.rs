@@ -1,7 +1,8 @@
 //! Admission: whether a principal may have a session.
 //!
-//! [`View::verdict`] is the only function that decides this. A broker node calls it on its own view. The control plane
-//! calls it through [`query::Admissions`](crate::query::Admissions), which loads a view from the rows.
+//! [`View::verdict`] is the only function that decides this. A broker node calls it on its own view. The
+//! control plane calls it through [`query::Admissions`](crate::query::Admissions), which loads a view from
+//! the rows.
 
 use std::fmt;
 
@@ -18,9 +19,9 @@ use crate::x509::Key;
 /// Whether a principal may have a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// It may.
+    /// The principal is accepted.
     Allow,
-    /// It may not.
+    /// The principal is rejected.
     Deny(Cause),
 }
 
@@ -29,7 +30,7 @@ pub enum Verdict {
 pub enum Cause {
     /// The certificate, or its device, is suspended, revoked or deleted.
     Certificate(State),
-    /// The password, or its device, is suspended, revoked or deleted; suspended is also one that another replaced.
+    /// The password or its device is suspended, revoked or deleted. A replaced password counts as suspended.
     Password(State),
     /// The token, or its device, is suspended, revoked or deleted.
     Token(State),
@@ -47,9 +48,9 @@ pub enum Cause {
     Expired,
     /// The token has expired.
     TokenExpired,
-    /// It has no certificate, and `client_certificate` is required.
+    /// The client presented no certificate, and `client_certificate` is `required`.
     CertificateRequired,
-    /// It has no credential at all, and `anonymous` is refuse.
+    /// The client presented no credential, and `anonymous` is `refuse`.
     CredentialRequired,
 }
 
@@ -85,8 +86,9 @@ impl From<&PathDenial> for Cause {
 }
 
 impl View {
-    /// Whether a principal may have a session now. The first of these that denies it is the cause: tenant, password or
-    /// token, authority path, certificate, validity period, key, the settings `client_certificate` and `anonymous`.
+    /// Whether a principal may have a session now. The first of these that denies it is the cause: tenant,
+    /// password or token, authority path, certificate, validity period, key, the settings
+    /// `client_certificate` and `anonymous`.
     pub fn verdict(&self, principal: &Principal, now: Millis) -> Verdict {
         // A credential whose denial was pruned has expired, whatever this clock says.
         self.check(principal, now.max(self.horizon())).map_or_else(Verdict::Deny, |()| Verdict::Allow)
@@ -130,8 +132,8 @@ impl View {
         principal.certificate().into_iter().chain(principal.twin()).find_map(|one| self.denied(&one))
     }
 
-    /// The end of the principal's certificate. One that was issued here ends with its authority at the latest; a
-    /// registered one outlives its external authority.
+    /// When the principal's certificate expires. A certificate issued here expires with its authority at the
+    /// latest; a registered certificate outlives its external authority.
     pub fn certificate_end(&self, principal: &Principal) -> Option<Millis> {
         let Credential::Certificate { authority, not_after, .. } = &principal.credential else { return None };
         let issuer = authority.as_ref().and_then(|name| self.hierarchy(&principal.tenant)?.authority(name));
@@ -190,10 +192,11 @@ impl View {
         })
     }
 
-    /// Whether the principal's persistent session ends, because a credential, its path or its tenant is denied for good.
+    /// Whether the principal's persistent session ends, because a credential, its path or its tenant is
+    /// denied for good.
     ///
-    /// A suspension keeps the session. So does a certificate that is revoked as superseded, even if its authority is
-    /// revoked afterwards: the device resumes the session with its new certificate.
+    /// A suspension keeps the session. So does a certificate that is revoked as superseded, even if its
+    /// authority is revoked afterwards: the device resumes the session with its new certificate.
     pub fn ends_session(&self, principal: &Principal) -> bool {
         let mut denials = principal.fingerprints().filter_map(|fingerprint| self.denied(&fingerprint));
         denials.any(|denial| denial.state.ends_sessions(denial.reason))

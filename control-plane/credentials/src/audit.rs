@@ -10,14 +10,14 @@
 //!   before, after, detail, outcome
 //! ```
 //!
-//! Whoever holds the hash of the last entry can verify all that came before it, with nothing but the entries.
+//! The hash of the last entry is enough to verify all earlier entries.
 
 use sha2::{Digest, Sha256};
 
 use crate::names::TenantName;
 use crate::records::AuditEntry;
 
-/// What an entry is hashed with, so that no other use of SHA-256 can stand for it.
+/// The domain separator for entry hashes.
 const DOMAIN: &[u8] = b"revoq-audit-1\n";
 
 /// The hash before the first entry.
@@ -29,21 +29,21 @@ pub enum AuditFault {
     /// An entry is missing, repeated or moved.
     #[error("entry {found} stands where entry {expected} should: entries were removed, added or moved")]
     Number {
-        /// What should come.
+        /// The expected entry number.
         expected: u64,
-        /// What came.
+        /// The actual entry number.
         found: u64,
     },
     /// An entry does not follow from the one before it.
     #[error("entry {number} does not continue the entry before it: one of the two was replaced")]
     Chain {
-        /// Which.
+        /// The entry number.
         number: u64,
     },
     /// An entry's own hash does not fit its fields.
     #[error("entry {number} was changed: its hash does not fit its fields")]
     Hash {
-        /// Which.
+        /// The entry number.
         number: u64,
     },
 }
@@ -55,17 +55,17 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// That takes any entry as the first.
+    /// Creates a verifier that can start at any entry.
     pub fn new() -> Verifier {
         Verifier::default()
     }
 
-    /// That takes the entry after this one as the first.
+    /// Creates a verifier that starts after the given entry.
     pub fn after(number: u64, hash: [u8; 32]) -> Verifier {
         Verifier { last: Some((number, hash)) }
     }
 
-    /// Takes the next entry. After an error the verifier stays where it was.
+    /// Verifies the next entry. An error leaves the verifier unchanged.
     pub fn check(&mut self, entry: &AuditEntry) -> Result<(), AuditFault> {
         let number = entry.number;
         if let Some((last, _)) = self.last
@@ -100,8 +100,8 @@ pub fn verify<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Result<(
     entries.into_iter().try_for_each(|entry| verifier.check(entry))
 }
 
-/// The tenant that an entry is about, as its subject names it. `None`: it is about the cluster, or names something that
-/// was not found in any tenant.
+/// The tenant that an entry is about, as its subject names it. `None`: it is about the cluster, or names
+/// something that was not found in any tenant.
 pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
     let subject = entry.subject.strip_prefix("sessions of ").unwrap_or(&entry.subject);
     let words: Vec<&str> = subject.split(' ').take(5).collect();

@@ -1,24 +1,26 @@
 //! Cluster time: a time that no single wrong clock can move.
 //!
-//! Pruning a denial and expiring a session or message cannot be undone, so none of them trusts one wall clock. Each replica
-//! keeps a [`ClusterTime`]. It advances with the monotonic clock, and is corrected from the wall clocks of a majority of the
-//! voters. A single voter has nobody to compare with, and rejects any jump that its monotonic clock does not show.
+//! Pruning a denial and expiring a session or message cannot be undone, so none of them trusts one wall
+//! clock. Each replica keeps a [`ClusterTime`]. It advances with the monotonic clock, and is corrected from
+//! the wall clocks of a majority of the voters. A single voter has nobody to compare with, and rejects any
+//! jump that its monotonic clock does not show.
 
 use crate::ids::Millis;
 
 /// A wall clock within this many milliseconds of cluster time is correct, and is used as it is.
 pub const SKEW_TOLERANCE_MS: u64 = 2_000;
 
-/// The longest downtime, in milliseconds, that a single voter accepts after a reboot. The monotonic clock restarts with the
-/// machine, so a shorter forward jump cannot be told from downtime. Far below the time for which denials outlive their
-/// credentials.
+/// The longest downtime, in milliseconds, that a single voter accepts after a reboot. The monotonic clock
+/// restarts with the machine, so a shorter forward jump cannot be told from downtime. Far below the time for
+/// which denials outlive their credentials.
 pub const DOWNTIME_MAX_MS: u64 = 7 * 24 * 3_600_000;
 
-/// For this many milliseconds after a reboot, a single voter follows corrections of its clock: NTP steps it early on.
+/// For this many milliseconds after a reboot, a single voter follows corrections of its clock: NTP steps it
+/// early on.
 pub const SETTLING_MS: u64 = 15 * 60_000;
 
-/// A single voter approaches a wall clock that differs by up to this many milliseconds gradually, so drift and small steps
-/// need no operator.
+/// A single voter approaches a wall clock that differs by up to this many milliseconds gradually, so drift
+/// and small steps need no operator.
 pub const SLEW_RANGE_MS: u64 = 5 * 60_000;
 
 /// Slewing moves cluster time by one part in this many of the elapsed time.
@@ -62,13 +64,14 @@ pub struct Checkpoint {
     pub monotonic: Option<u64>,
 }
 
-/// A clock, as its distance in milliseconds from the local monotonic clock. It changes only when that clock drifts or jumps.
+/// A clock, as its distance in milliseconds from the local monotonic clock. It changes only when that clock
+/// drifts or jumps.
 type Offset = i128;
 
 /// One replica's estimate of cluster time.
 ///
-/// Call [`update`](Self::update) about once a second, and store the [`checkpoint`](Self::checkpoint) now and then. Between
-/// updates a jump of the wall clock has no effect.
+/// Call [`update`](Self::update) about once a second, and store the [`checkpoint`](Self::checkpoint) now and
+/// then. Between updates a jump of the wall clock has no effect.
 ///
 /// | state | [`stamp`](Self::stamp) | [`now`](Self::now) |
 /// |---|---|---|
@@ -88,7 +91,8 @@ pub struct ClusterTime {
 }
 
 impl ClusterTime {
-    /// The estimate of a replica that starts. Without a reboot in between, it continues from the checkpoint as verified.
+    /// The estimate of a replica that starts. Without a reboot in between, it continues from the checkpoint
+    /// as verified.
     #[must_use]
     pub fn new(local: Clocks, checkpoint: Option<Checkpoint>) -> ClusterTime {
         let started = local.monotonic;
@@ -122,8 +126,8 @@ impl ClusterTime {
         self.verify(offset(local.wall, local.monotonic));
     }
 
-    /// The time for commands and log entries, and so for every irreversible step. Always available: when the time is not
-    /// verified it is too early rather than too late, and prunes or expires nothing prematurely.
+    /// The time for commands and log entries, and so for every irreversible step. Always available: when the
+    /// time is not verified it is too early rather than too late, and prunes or expires nothing prematurely.
     #[must_use]
     pub fn stamp(&self, local: Clocks) -> Millis {
         match (self.verified, self.floor) {
@@ -136,8 +140,8 @@ impl ClusterTime {
         }
     }
 
-    /// The time for checking and issuing validity periods. It is later than [`stamp`](Self::stamp) only while the time is not
-    /// verified, so that a credential that expired during a long downtime is rejected.
+    /// The time for checking and issuing validity periods. It is later than [`stamp`](Self::stamp) only while
+    /// the time is not verified, so that a credential that expired during a long downtime is rejected.
     #[must_use]
     pub fn now(&self, local: Clocks) -> Millis {
         let stamp = self.stamp(local);
@@ -150,8 +154,8 @@ impl ClusterTime {
         self.verified.is_some()
     }
 
-    /// Milliseconds by which a wall clock is ahead of cluster time; negative if it is behind. `None` if there is nothing to
-    /// compare it with.
+    /// Milliseconds by which a wall clock is ahead of cluster time; negative if it is behind. `None` if there
+    /// is nothing to compare it with.
     #[must_use]
     pub fn skew(&self, wall: Millis, monotonic: u64) -> Option<i64> {
         let skew = offset(wall, monotonic) - self.verified.or(self.floor)?;
@@ -169,10 +173,11 @@ impl ClusterTime {
         (self.verified, self.floor) = (Some(offset), None);
     }
 
-    /// While a minority of the clocks is wrong, the true time lies between the latest time that a majority has reached and the
-    /// earliest that a majority has not passed. With readings of all of an odd number of voters, both are the median. With
-    /// fewer they may be far apart, and the previous estimate decides: a clock that is behind must not move the time either,
-    /// because deadlines that were set by it would expire when it is corrected.
+    /// While a minority of the clocks is wrong, the true time lies between the latest time that a majority
+    /// has reached and the earliest that a majority has not passed. With readings of all of an odd number of
+    /// voters, both are the median. With fewer they may be far apart, and the previous estimate decides: a
+    /// clock that is behind must not move the time either, because deadlines that were set by it would expire
+    /// when it is corrected.
     fn update_by_majority(&mut self, local: Clocks, voters: Voters, readings: &[Reading]) {
         let of_peers = readings.iter().filter_map(|peer| Some(offset(peer.verified?, peer.monotonic)));
         let estimate = self.verified.or_else(|| of_peers.min());

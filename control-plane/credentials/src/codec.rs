@@ -1,7 +1,7 @@
-//! What rows, commands and events have in common in CBOR.
+//! CBOR helpers shared by rows, commands and events.
 
-/// A field-less enum as its number. Numbers that this build does not know are errors, also inside an `Option`,
-/// where the derived code would read them as absent.
+/// A field-less enum as its number. Numbers that this build does not know are errors, also inside an
+/// `Option`, where the derived code would read them as absent.
 macro_rules! numbered {
     ($Type:ident, $what:literal) => {
         impl<C> minicbor::Encode<C> for $Type {

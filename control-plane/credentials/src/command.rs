@@ -1,5 +1,5 @@
-//! Commands: the entries of the log. Everything that is not a function of the state before is in them: time,
-//! identifiers, keys, signatures.
+//! Commands: the entries of the log. They carry every nondeterministic input: time, identifiers, keys and
+//! signatures.
 
 use std::fmt;
 
@@ -28,22 +28,22 @@ use crate::state::Transition;
 /// The version of commands that this build proposes, and the highest that it applies.
 pub const COMMAND_VERSION: u16 = 1;
 
-/// A change that somebody asks for.
+/// A requested change.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Command {
     /// [`COMMAND_VERSION`] of the proposer.
     #[n(0)]
     pub version: u16,
-    /// Who asks; for the audit log. At most 256 bytes.
+    /// The caller, for the audit log. At most 256 bytes.
     #[n(1)]
     pub actor: String,
     /// When, by the proposer's clock.
     #[n(2)]
     pub time: Millis,
-    /// What.
+    /// The operation to apply.
     #[n(3)]
     pub operation: Operation,
-    /// Where the request may come again: a command of the same request changes nothing, and has the outcome of the first.
+    /// Makes the request idempotent: a retry changes nothing and returns the original outcome.
     #[n(4)]
     pub once: Option<Once>,
 }
@@ -54,12 +54,12 @@ impl Command {
         Command { version: COMMAND_VERSION, actor: actor.into(), time, operation, once: None }
     }
 
-    /// For the log.
+    /// Encodes the command as a log entry.
     pub fn encode(&self) -> Vec<u8> {
         revoq_rows::encode(self)
     }
 
-    /// From the log.
+    /// Decodes a log entry.
     pub fn decode(bytes: &[u8]) -> Result<Command, minicbor::decode::Error> {
         revoq_rows::decode(bytes)
     }
@@ -93,10 +93,11 @@ pub struct NewCertificate {
     pub not_after: Millis,
     #[cbor(n(11), with = "minicbor::bytes")]
     pub der: Vec<u8>,
-    /// Of a leaf that is registered: what came with it. Without it the first release applies the command as well.
+    /// The registration data of a registered leaf. If it is absent, the first release can also apply the
+    /// command.
     #[n(12)]
     pub registration: Option<Registration>,
-    /// Of a leaf that the rule of its authority registers.
+    /// Set if the authority's first-use rule registers the leaf.
     #[n(13)]
     pub taken: Option<Taken>,
 }
@@ -115,7 +116,8 @@ pub struct NewPassword {
     pub verifier: Verifier,
     #[n(4)]
     pub client_id: Option<String>,
-    /// What the fingerprint of a token would be that is the username: no token is one. Absent while there are no tokens.
+    /// The username's fingerprint as a token, to ensure that no token equals it. Absent while there are no
+    /// tokens.
     #[n(5)]
     pub as_token: Option<Fingerprint>,
 }
@@ -148,7 +150,7 @@ impl fmt::Display for NewPassword {
     }
 }
 
-/// A node to add. Its number is `apply`'s to allot.
+/// A node to add. `apply` assigns its id.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "as in `Node`")]
 pub struct NewNode {
@@ -162,7 +164,7 @@ pub struct NewNode {
     pub fingerprint: Fingerprint,
 }
 
-/// What is asked for.
+/// The operation that a command requests.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Operation {
     /// The first command of a cluster. Creates the tenant `default`.
@@ -177,7 +179,7 @@ pub enum Operation {
         /// The first administrator.
         #[n(2)]
         administrator: Administrator,
-        /// For TLS session tickets.
+        /// The TLS session ticket keys.
         #[n(3)]
         ticket_keys: SealedTicketKeys,
     },
@@ -188,8 +190,8 @@ pub enum Operation {
         #[n(0)]
         name: TenantName,
     },
-    /// Creates an authority, or trusts an external one (without a key). Its status and time of creation are set
-    /// by `apply`.
+    /// Creates an authority, or trusts an external one (without a key). Its status and time of creation are
+    /// set by `apply`.
     #[n(2)]
     CreateAuthority {
         /// The authority.
@@ -199,7 +201,7 @@ pub enum Operation {
     /// Creates a device.
     #[n(3)]
     CreateDevice {
-        /// Where.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
         /// Its name.
@@ -219,10 +221,10 @@ pub enum Operation {
     /// Changes states.
     #[n(5)]
     Transition {
-        /// Of what.
+        /// The targets.
         #[n(0)]
         selector: Selector,
-        /// How.
+        /// The transition to apply.
         #[n(1)]
         transition: Transition,
         /// For the audit log; at most 256 bytes.
@@ -232,21 +234,21 @@ pub enum Operation {
     /// Changes a setting.
     #[n(6)]
     SetSetting {
-        /// Which; see [`settings::definitions`](crate::settings::definitions).
+        /// The setting; see [`settings::definitions`](crate::settings::definitions).
         #[n(0)]
         key: String,
         /// `None`: back to the default.
         #[n(1)]
         value: Option<String>,
-        /// Only while this is its value.
+        /// If set, the change applies only if the setting has this value.
         #[n(2)]
         before: Option<String>,
     },
-    /// Sets `message_access` to `withhold`. [`Operation::SetSetting`] refuses that value, because an older replica would
-    /// propose it without checking for the feature. Use [`Operation::set_setting`].
+    /// Sets `message_access` to `withhold`. [`Operation::SetSetting`] refuses that value, because an older
+    /// replica would propose it without checking for the feature. Use [`Operation::set_setting`].
     #[n(48)]
     WithholdPayloads {
-        /// Only while this is the setting's value.
+        /// If set, the change applies only if the setting has this value.
         #[n(0)]
         before: Option<String>,
     },
@@ -269,14 +271,14 @@ pub enum Operation {
     /// Credentials that authenticated. Makes inactive ones active; unknown ones are passed over.
     #[n(7)]
     RecordUsage {
-        /// Which; at most 1,000.
+        /// The credentials; at most 1,000.
         #[n(0)]
         used: Vec<Fingerprint>,
-        /// When.
+        /// The time of use.
         #[n(1)]
         time: Millis,
     },
-    /// Lets nodes join.
+    /// Creates a join token.
     #[n(8)]
     CreateJoinToken {
         /// The token.
@@ -296,7 +298,7 @@ pub enum Operation {
     /// Removes a node.
     #[n(10)]
     RemoveNode {
-        /// Which.
+        /// The node.
         #[n(0)]
         node: NodeId,
     },
@@ -310,7 +312,7 @@ pub enum Operation {
     /// Removes an administrator.
     #[n(12)]
     RemoveAdministrator {
-        /// Which.
+        /// The administrator's name.
         #[n(0)]
         name: AdministratorName,
     },
@@ -338,13 +340,14 @@ pub enum Operation {
         #[n(0)]
         keys: SealedTicketKeys,
     },
-    /// Something that was refused before it came to a command, such as a call of a wrong role. Audit only.
+    /// Audits a request that was rejected before it became a command, for example because of the caller's
+    /// role.
     #[n(14)]
     RecordRefusal {
-        /// What was asked.
+        /// The requested action.
         #[n(0)]
         action: String,
-        /// About what.
+        /// The subject of the request.
         #[n(1)]
         subject: String,
         /// The code of the refusal.
@@ -354,7 +357,7 @@ pub enum Operation {
         #[n(3)]
         detail: String,
     },
-    /// Gives a username a password, the first or another; creates the device where it is absent.
+    /// Sets or replaces a username's password. Creates the device if it does not exist.
     #[n(15)]
     SetPassword {
         /// The password.
@@ -370,146 +373,148 @@ pub enum Operation {
         /// The authority.
         #[n(1)]
         authority: AuthorityName,
-        /// Which; at most [`LINK_MAX`](crate::limits::LINK_MAX).
+        /// The certificates; at most [`LINK_MAX`](crate::limits::LINK_MAX).
         #[n(2)]
         certificates: Vec<CertificateId>,
     },
-    /// Says where other broker nodes reach one.
+    /// Sets a broker node's mesh address.
     #[n(17)]
     SetNodeAddress {
-        /// Which; a broker node.
+        /// The broker node.
         #[n(0)]
         node: NodeId,
-        /// `host:port`; `None`: nowhere any more.
+        /// `host:port`, or `None` to clear the address.
         #[n(1)]
         address: Option<String>,
     },
-    /// Gives a device a token; creates the device where it is absent.
+    /// Adds a token to a device. Creates the device if it does not exist.
     #[n(18)]
     AddToken {
         /// The token.
         #[n(0)]
         token: Box<NewToken>,
     },
-    /// Adds a policy, or puts it in the place of the one of that name, whose attachments stay.
+    /// Creates or replaces a policy. Existing attachments are kept.
     #[n(19)]
     ApplyPolicy {
-        /// Whose.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
         /// The policy.
         #[n(1)]
         policy: Policy,
-        /// Whom it is for from now on, besides.
+        /// An attachment to add.
         #[n(2)]
         attachment: Option<Attachment>,
-        /// Another policy, and whom that is for from now on: nobody is without the one or the other in between.
+        /// Another policy to attach atomically, so that no client is left with neither policy.
         #[n(3)]
         beside: Option<(PolicyName, Attachment)>,
     },
-    /// Says that a policy is for some clients, or is not any more.
+    /// Attaches or detaches a policy.
     #[n(20)]
     SetAttachment {
-        /// Whose.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// Which.
+        /// The policy.
         #[n(1)]
         policy: PolicyName,
-        /// Which clients.
+        /// The clients that the policy applies to.
         #[n(2)]
         attachment: Attachment,
-        /// False: it is taken back.
+        /// `false` detaches the policy.
         #[n(3)]
         attached: bool,
     },
-    /// Says what topics are that all clients call the same, in the place of what was said of these.
+    /// Sets or deletes a topic map, which maps common topics to per-device topics.
     #[n(22)]
     SetTopicMap {
-        /// Whose.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
         /// The topics.
         #[n(1)]
         map: TopicMap,
-        /// False: they are taken for what they are called.
+        /// `false` deletes the map.
         #[n(2)]
         set: bool,
     },
     /// Deletes a policy, with its attachments.
     #[n(21)]
     DeletePolicy {
-        /// Whose.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// Which.
+        /// The policy.
         #[n(1)]
         policy: PolicyName,
     },
-    /// Gives an external authority another rule for certificates that are not registered.
+    /// Sets an external authority's rule for unregistered certificates.
     #[n(23)]
     SetFirstUse {
-        /// Where the authority lives.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// Which.
+        /// The authority.
         #[n(1)]
         authority: AuthorityName,
-        /// `None`: they are refused.
+        /// `None` rejects unregistered certificates.
         #[n(2)]
         first_use: Option<FirstUse>,
     },
-    /// Begins the replicated log of messages, once and for all: two that begin it would make two of it.
+    /// Bootstraps the message log. This happens only once, because a second bootstrap would create a second
+    /// log.
     #[n(24)]
     FoundMessages {
-        /// The replica that begins it alone. The others are added to it.
+        /// The initial member. The other replicas are added later.
         #[n(0)]
         replica: NodeId,
     },
-    /// Says which replicas the cluster is to have. The others are removed once they vote no more, and new ones may join that share the
-    /// replicas' secret.
+    /// Sets the desired replicas. Others are removed once they no longer vote, and new replicas can join with
+    /// the replicas' shared secret.
     #[n(25)]
     Resize {
-        /// All of them.
+        /// The complete list.
         #[n(0)]
         replicas: Vec<Seat>,
     },
-    /// Drains the broker nodes of a name, or ends that.
+    /// Starts or stops draining the broker nodes with a given name.
     #[n(26)]
     SetDrain {
-        /// What they are called.
+        /// The node name.
         #[n(0)]
         node: NodeName,
-        /// The time in which their sessions are to be sent away, milliseconds; `None`: they serve again.
+        /// The period over which clients are disconnected, in milliseconds. `None` stops the drain.
         #[n(1)]
         duration_ms: Option<u64>,
     },
-    /// Has each broker node send away the sessions that it has beyond its share.
+    /// Makes each broker node disconnect the clients that exceed its share.
     #[n(27)]
     Rebalance {
-        /// How many each may have.
+        /// The maximum number of sessions per node.
         #[n(0)]
         share: u64,
-        /// The time in which the others are to be sent away, milliseconds.
+        /// The period over which excess clients are disconnected, in milliseconds.
         #[n(1)]
         duration_ms: u64,
     },
-    /// Turns the rows of a backup into the first ones of a cluster with one replica. It is in no log: the log begins after it.
+    /// Turns a backup into the initial state of a single-replica cluster. It is never logged: the log starts
+    /// after it.
     #[n(28)]
     Restore {
-        /// The replica. Its number is `apply`'s to allot.
+        /// The replica. `apply` assigns its id.
         #[n(0)]
         node: Node,
-        /// Which replicas there are to be, where that was said.
+        /// The desired replicas, if specified.
         #[n(1)]
         replicas: Vec<Seat>,
-        /// For TLS session tickets.
+        /// The TLS session ticket keys.
         #[n(2)]
         ticket_keys: SealedTicketKeys,
         /// At which revision the backup was made.
         #[n(3)]
         revision: Revision,
-        /// And when.
+        /// When the backup was made.
         #[n(4)]
         time: Millis,
     },
@@ -520,27 +525,27 @@ pub enum Operation {
         #[n(0)]
         certificate: Box<RecalledCertificate>,
     },
-    /// Says how far the audit log of the lost cluster is in force in the restored one.
+    /// Records how much of the lost cluster's audit log has been replayed.
     #[n(30)]
     NoteReplay {
         /// The last entry.
         #[n(0)]
         until: AuditHead,
-        /// No more is to come: devices are let in.
+        /// Whether the replay is complete, so that devices are accepted.
         #[n(1)]
         is_complete: bool,
         /// Absent in commands of releases before 0.3.0.
         #[n(2)]
         progress: Option<ReplayProgress>,
     },
-    /// Something happens to a browser that an administrator lets in.
+    /// Records a step of a console sign-in.
     #[n(31)]
     SignIn {
-        /// What.
+        /// The step.
         #[n(0)]
         step: SignInStep,
     },
-    /// Keeps fences that are over.
+    /// Stores completed fences.
     #[n(32)]
     KeepFences {
         /// In the order of their revisions.
@@ -668,7 +673,7 @@ impl Operation {
         }
     }
 
-    /// What it is about, for the audit log.
+    /// The subject for the audit log.
     pub fn subject(&self) -> String {
         match self {
             Operation::Initialize { cluster, .. } => format!("cluster {}", cluster.name),

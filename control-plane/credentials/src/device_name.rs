@@ -1,4 +1,4 @@
-//! Names of devices, as people give them.
+//! Device names.
 
 use std::str::FromStr;
 
@@ -11,10 +11,10 @@ use crate::names::{NameError, text};
 text!(
     /// A device of a tenant.
     ///
-    /// Rule: 1 to 128 characters of any language, none of them `/` or invisible. Spaces may stand between others.
+    /// A name has 1 to 128 Unicode characters, none of them `/` or invisible. Interior spaces are allowed.
     ///
-    /// Parsing puts the name into its normal form: Unicode's NFC, without white space at either end. So spellings that look
-    /// the same name the same device. Upper and lower case differ.
+    /// Parsing trims white space and normalizes to NFC, so equivalent spellings name the same device. Names
+    /// are case-sensitive.
     DeviceName
 );
 
@@ -29,7 +29,7 @@ impl DeviceName {
     /// The longest, in characters. Each has up to 4 bytes.
     pub const LENGTH_MAX: usize = 128;
 
-    /// What a node must know to take it; `None`: every release does.
+    /// The feature that this name requires, or `None` if every release accepts it.
     pub(crate) fn feature(&self) -> Option<Feature> {
         let is_known = |character: char| character.is_ascii_alphanumeric() || "._:@-".contains(character);
         let every_release_takes_it =
@@ -48,8 +48,7 @@ impl FromStr for DeviceName {
     }
 }
 
-/// Takes the name as it was written. Its normal form is not made anew: replicas whose Unicode tables are of different
-/// versions must read the same.
+/// Does not normalize again: replicas with different Unicode table versions must decode the same name.
 impl<'b, C> Decode<'b, C> for DeviceName {
     fn decode(d: &mut Decoder<'b>, _: &mut C) -> Result<DeviceName, decode::Error> {
         let name = d.str()?;
@@ -74,9 +73,9 @@ fn check(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Control characters, line separators, and those format characters (Unicode's category Cf) that only hide something or
-/// turn the text around them. The joiners U+200C and U+200D are not among them: Persian, the scripts of India and emoji
-/// need them.
+/// Control characters, line separators, and those format characters (Unicode's category Cf) that only hide
+/// something or turn the text around them. The joiners U+200C and U+200D are not among them: Persian, the
+/// scripts of India and emoji need them.
 fn is_invisible(character: char) -> bool {
     character.is_control()
         || matches!(character,
@@ -85,7 +84,7 @@ fn is_invisible(character: char) -> bool {
             | '\u{1d173}'..='\u{1d17a}' | '\u{e0001}'..='\u{e007f}')
 }
 
-/// With escapes in the place of invisible characters, for an error.
+/// Escapes invisible characters for an error message.
 fn visible(text: &str) -> String {
     let mut visible = String::with_capacity(text.len());
     for character in text.chars() {

@@ -1,7 +1,8 @@
-//! Durations as people write them: one rule for every setting, flag and file.
+//! Human-readable durations, with one syntax for all settings, flags and files.
 //!
-//! `apply` alone reads them more strictly, as the first release did, so that replicas of different versions agree:
-//! [`settings::replicated`](crate::settings::replicated) puts a value into that form before it becomes a command.
+//! `apply` alone reads them more strictly, as the first release did, so that replicas of different versions
+//! agree: [`settings::replicated`](crate::settings::replicated) puts a value into that form before it becomes
+//! a command.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ const UNITS: [(&[&str], u128); 10] = [
 /// A number with its unit, `250ms`, `90s`, `1.5h`, or several that are added, `1h 30m`. Zero needs no unit.
 ///
 /// # Errors
-/// What is expected instead.
+/// Returns a description of the expected syntax.
 pub fn parse(text: &str) -> Result<Duration, String> {
     match text.trim() {
         "0" => Ok(Duration::ZERO),
@@ -48,7 +49,7 @@ fn sum(text: &str) -> Option<Duration> {
     total
 }
 
-/// `None` also for what is no whole number of nanoseconds.
+/// Also returns `None` if the result is not a whole number of nanoseconds.
 fn product(number: &str, unit: &str) -> Option<Duration> {
     let (_, unit) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
     let number: String = number.split_whitespace().collect();

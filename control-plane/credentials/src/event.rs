@@ -1,8 +1,7 @@
-//! Events: what a command changed, as brokers need to know it.
+//! Events: the changes made by a command, as sent to broker nodes.
 //!
-//! Every command that an administrator, a node or the control plane itself carries out has an event, also where no
-//! broker is concerned (`changes` is then empty): `revoqctl watch` shows them. Reports of use, refusals and
-//! transitions that changed nothing have none.
+//! Commands produce an event even if no broker node is affected (`changes` is then empty), so that `revoqctl
+//! watch` shows them. Usage reports, refusals and no-op transitions produce none.
 
 use minicbor::{Decode, Encode};
 
@@ -14,7 +13,7 @@ use crate::policy::{Attachment, Policy, TopicMap};
 use crate::records::{Authority, Drained, Node, NodeKind, SealedTicketKeys};
 use crate::state::{RevocationReason, State};
 
-/// What one command changed.
+/// The changes made by one command.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Event {
     /// The command's position in the log.
@@ -23,10 +22,10 @@ pub struct Event {
     /// When it was proposed.
     #[n(1)]
     pub time: Millis,
-    /// Who asked.
+    /// The caller.
     #[n(2)]
     pub actor: String,
-    /// What was asked; [`Operation::action`](crate::Operation::action).
+    /// The [action](crate::Operation::action).
     #[n(3)]
     pub action: String,
     /// In the order in which they are to be applied.
@@ -35,31 +34,30 @@ pub struct Event {
 }
 
 impl Event {
-    /// For the change row.
+    /// Encodes the event as a change row.
     pub fn encode(&self) -> Vec<u8> {
         revoq_rows::encode(self)
     }
 
-    /// Whether somebody may want to know, now or in a year, when it was effective everywhere.
+    /// Whether the event's fence may be queried, now or much later.
     #[must_use]
     pub fn is_awaited(&self) -> bool {
         matches!(self.action.as_str(), "suspend" | "reactivate" | "revoke" | "delete" | "setting.set")
     }
 
-    /// From the change row.
+    /// Decodes a change row.
     pub fn decode(bytes: &[u8]) -> Result<Event, minicbor::decode::Error> {
         revoq_rows::decode(bytes)
     }
 }
 
-/// One change of what brokers hold.
+/// One change to a view.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Change {
     /// A credential is denied, by its own state or its device's.
     #[n(0)]
     Denied(#[n(0)] Denial),
-    /// A credential is not in the denied set any more: reactivated, registered anew, or long expired and
-    /// forgotten.
+    /// A credential left the denied set: it was reactivated, registered again, or pruned long after expiry.
     #[n(1)]
     Allowed(#[n(0)] Fingerprint),
     /// A tenant was created or changed its state; deleted: gone.
@@ -81,15 +79,15 @@ pub enum Change {
     /// The effective value of a setting.
     #[n(4)]
     Setting {
-        /// Which.
+        /// The setting.
         #[n(0)]
         key: String,
         /// The value in force.
         #[n(1)]
         value: String,
     },
-    /// A certificate was added, or a password set, which is named by its
-    /// [`look_up_key`](crate::Password::look_up_key): look-ups of it that a broker has cached are void.
+    /// A certificate was added or a password was set, which invalidates cached lookups. A password is
+    /// identified by its [`look_up_key`](crate::Password::look_up_key).
     #[n(5)]
     Registered(#[n(0)] Fingerprint),
     /// A node was removed: its sessions and links are to be cut.
@@ -98,74 +96,74 @@ pub enum Change {
     /// New keys for TLS session tickets.
     #[n(7)]
     TicketKeys(#[n(0)] SealedTicketKeys),
-    /// Other broker nodes reach this one here from now on.
+    /// A broker node's mesh address was set.
     #[n(8)]
     Peer(#[n(0)] Peer),
-    /// Other broker nodes do not reach this one any more. Unlike a removed one it may still serve clients.
+    /// A broker node left the mesh. Unlike a removed node, it may still serve clients.
     #[n(9)]
     PeerGone(#[n(0)] NodeId),
-    /// A tenant has a new policy, or another one under the name.
+    /// A policy was created or replaced.
     #[n(10)]
     Policy(#[n(0)] TenantName, #[n(1)] Policy),
-    /// A policy is deleted. Its attachments were taken back before.
+    /// A policy was deleted. It has already been detached.
     #[n(11)]
     PolicyGone(#[n(0)] TenantName, #[n(1)] PolicyName),
-    /// A policy is for these clients too.
+    /// A policy was attached.
     #[n(12)]
     Attached(#[n(0)] TenantName, #[n(1)] PolicyName, #[n(2)] Attachment),
-    /// Topics that all clients of a tenant call the same are these from now on.
+    /// A topic map was set.
     #[n(14)]
     TopicMap(#[n(0)] TenantName, #[n(1)] TopicMap),
-    /// They are taken for what they are called.
+    /// A topic map was deleted.
     #[n(15)]
     TopicMapGone(#[n(0)] TenantName, #[n(1)] TopicMap),
-    /// A policy is not for these clients any more.
+    /// A policy was detached.
     #[n(13)]
     Detached(#[n(0)] TenantName, #[n(1)] PolicyName, #[n(2)] Attachment),
     /// The broker nodes of a name are drained.
     #[n(16)]
     Drained(#[n(0)] Drained),
-    /// They serve again.
+    /// The broker nodes with this name are no longer drained.
     #[n(17)]
     Undrained(#[n(0)] NodeName),
-    /// Broker nodes send away the sessions that they have beyond their share, once: no snapshot has this.
+    /// A one-time request to rebalance sessions. Snapshots never contain it.
     #[n(18)]
     Rebalance(#[n(0)] Rebalance),
     /// A serial number was revoked.
     #[n(19)]
     SerialRevoked(#[n(0)] RevokedSerial),
-    /// The denials of credentials that expired before this time may have been pruned. Such credentials count as expired,
-    /// whatever a broker node's clock says.
+    /// The denials of credentials that expired before this time may have been pruned. Such credentials count
+    /// as expired, whatever a broker node's clock says.
     #[n(20)]
     Horizon(#[n(0)] Millis),
 }
 
-/// Each broker node sends away the sessions that it has beyond its share.
+/// A request that each broker node disconnect the clients that exceed its share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Rebalance {
-    /// How many each may have.
+    /// The maximum number of sessions per node.
     #[n(0)]
     pub share: u64,
-    /// The time in which the others are sent away, milliseconds.
+    /// The period over which excess clients are disconnected, in milliseconds.
     #[n(1)]
     pub duration_ms: u64,
 }
 
-/// A member of the denied set. The state is the credential's effective one: the worse of its own and its device's.
-/// The password that another one of the same username replaced is in it as suspended.
+/// A member of the denied set. The state is the credential's effective one: the worse of its own and its
+/// device's. The password that another one of the same username replaced is in it as suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Denial {
-    /// Whose.
+    /// The denied credential.
     #[n(0)]
     pub fingerprint: Fingerprint,
     /// Suspended, revoked or deleted.
     #[n(1)]
     pub state: State,
-    /// Where it was revoked.
+    /// The reason, if the credential was revoked.
     #[n(2)]
     pub reason: Option<RevocationReason>,
-    /// When the certificate expires, and needs no denial any more; of a password that is deleted or replaced, since
-    /// when it is. Other passwords do not expire.
+    /// When the certificate expires and no longer needs a denial. For a deleted or replaced password, the
+    /// time of that change. Other passwords do not expire.
     #[n(3)]
     pub not_after: Millis,
 }
@@ -173,7 +171,7 @@ pub struct Denial {
 /// An authority as brokers hold it: without the key.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AuthorityView {
-    /// Where it lives.
+    /// The tenant.
     #[n(0)]
     pub tenant: TenantName,
     /// Its name.
@@ -226,19 +224,19 @@ impl From<&Authority> for AuthorityView {
     }
 }
 
-/// A broker node as the others know it.
+/// A broker node in the mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Peer {
-    /// Its number. A node that joins anew has another, under the same name.
+    /// The node id. A node that rejoins gets a new id under the same name.
     #[n(0)]
     pub node: NodeId,
-    /// What it calls itself.
+    /// The node name.
     #[n(1)]
     pub name: NodeName,
     /// `host:port` at which the others reach it.
     #[n(2)]
     pub address: String,
-    /// SHA-256 of the certificate that it shows them.
+    /// SHA-256 of the certificate that the node presents to its peers.
     #[n(3)]
     pub fingerprint: Fingerprint,
 }

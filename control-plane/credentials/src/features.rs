@@ -1,10 +1,10 @@
-//! Features: what a release knows and an earlier one does not.
+//! Features: additions that earlier releases do not support.
 //!
-//! While a cluster is upgraded, programs of two releases work side by side. A replica that does not know a command passes
-//! it over, so that its state differs from the others'; a broker node that does not know a setting confirms it without
-//! obeying. So everything that is added to the log, to the events or to the settings needs a [`Feature`]. The first
-//! command that needs one puts it in use, for good: `apply` notes that in the state. Before that the control plane makes
-//! sure that every replica and every broker node knows the feature, and from then on it keeps out those that do not.
+//! Two releases run side by side during an upgrade. A replica skips an unknown command, so its state
+//! diverges; a broker node confirms an unknown setting without applying it. Every addition to the log, the
+//! events or the settings therefore needs a [`Feature`]. The first command that needs a feature puts it in
+//! use permanently, and `apply` records that. The control plane first checks that every replica and broker
+//! node supports the feature, and afterwards rejects nodes that do not.
 
 use std::fmt;
 
@@ -14,10 +14,10 @@ use crate::policy::Attachment;
 use crate::selector::Selector;
 use crate::settings;
 
-/// What some commands, events or settings need.
+/// A capability that some commands, events or settings require.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Feature {
-    /// Registered certificates fall with the authorities that signed them.
+    /// Registered certificates are denied with the authorities that signed them.
     LinkedCertificates,
     /// Broker nodes learn where the others are reached, and link to each other.
     Mesh,
@@ -27,7 +27,7 @@ pub enum Feature {
     Login,
     /// Names of devices may have spaces, and characters of any language.
     DeviceNames,
-    /// There are policies.
+    /// Topic policies.
     Policies,
     /// External authorities may have rules that register certificates at their first use.
     FirstUse,
@@ -35,15 +35,14 @@ pub enum Feature {
     Messages,
     /// The number of replicas can be changed as a whole.
     Resize,
-    /// Broker nodes can be drained, and send sessions away that they have beyond their share.
+    /// Broker nodes can be drained and rebalanced.
     Drain,
     /// The cluster was restored from a backup.
     Restore,
-    /// Administrators may show a token instead of a certificate, and let browsers in. What came of fences is kept. Requests may
-    /// come again, and may depend on what a setting was.
+    /// API tokens, console sign-in, stored fences, idempotent requests and conditional setting changes.
     Access,
-    /// Broker nodes evaluate whole authority paths and honour the pruning horizon. Serial numbers and keys can be revoked,
-    /// and audit entries carry structured records.
+    /// Broker nodes evaluate whole authority paths and honour the pruning horizon. Serial numbers and keys
+    /// can be revoked, and audit entries carry structured records.
     DurableRevocation,
     /// The setting `message_access` can be `withhold`.
     WithheldPayloads,
@@ -105,7 +104,7 @@ impl Feature {
     }
 }
 
-/// The names of all features that this program knows, as it tells the others.
+/// The names of all supported features, as announced to other nodes.
 pub fn known() -> Vec<String> {
     Feature::ALL.iter().map(ToString::to_string).collect()
 }
@@ -117,14 +116,14 @@ impl fmt::Display for Feature {
 }
 
 impl Command {
-    /// What a replica must know to apply it.
+    /// The features that a replica needs to apply the command.
     pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
         self.operation.features().chain(self.once.map(|_| Feature::Access))
     }
 }
 
 impl Operation {
-    /// What a replica must know to apply it. Without any, every release does.
+    /// The features that a replica needs to apply the operation. Empty if every release can apply it.
     pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
         let of_name = self.device().and_then(DeviceName::feature);
         let of_rule = self.is_about_first_use().then_some(Feature::FirstUse);
@@ -133,7 +132,7 @@ impl Operation {
         self.feature().into_iter().chain(of_name).chain(of_rule).chain(of_condition)
     }
 
-    /// Of its kind, whatever the device is called.
+    /// The feature that this kind of operation requires, regardless of the device name.
     fn feature(&self) -> Option<Feature> {
         match self {
             Operation::LinkCertificates { .. } => Some(Feature::LinkedCertificates),
@@ -177,7 +176,7 @@ impl Operation {
         }
     }
 
-    /// About rules that register certificates, or one that such a rule registers.
+    /// Whether the operation involves a first-use rule or a certificate registered by one.
     fn is_about_first_use(&self) -> bool {
         match self {
             Operation::CreateAuthority { authority } => authority.first_use.is_some(),

@@ -1,4 +1,4 @@
-//! What a device holds: its credentials, of whatever kind. They have one state machine.
+//! A device credential of any kind. All kinds share one state machine.
 
 use std::fmt;
 
@@ -21,7 +21,7 @@ pub enum Held {
 }
 
 impl Held {
-    /// Where it lives.
+    /// The tenant.
     pub fn tenant(&self) -> &TenantName {
         match self {
             Held::Certificate(certificate) => &certificate.tenant,
@@ -30,7 +30,7 @@ impl Held {
         }
     }
 
-    /// Whose it is.
+    /// The owning device.
     pub fn device(&self) -> &DeviceName {
         match self {
             Held::Certificate(certificate) => &certificate.device,
@@ -66,7 +66,7 @@ impl Held {
         }
     }
 
-    /// It authenticated; with a status, that changed its state at a revision.
+    /// Records an authentication. `changed` is the new status and its revision, if the state changed.
     pub(crate) fn note_use(&mut self, time: Millis, changed: Option<(Status, Revision)>) {
         let (status, revision, first, last) = match self {
             Held::Certificate(of) => {

@@ -9,13 +9,14 @@ use sha2::{Digest, Sha256};
 use crate::names::NameError;
 
 /// Names a credential: SHA-256 of a certificate's DER, or what
-/// [`Password::fingerprint_of`](crate::Password::fingerprint_of) makes. Shown as 64 lower-case hexadecimal digits.
+/// [`Password::fingerprint_of`](crate::Password::fingerprint_of) makes. Shown as 64 lower-case hexadecimal
+/// digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Fingerprint(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 32]);
 
 impl Fingerprint {
-    /// Of a certificate.
+    /// Computes the fingerprint of a DER certificate.
     pub fn of(der: &[u8]) -> Fingerprint {
         Fingerprint(Sha256::digest(der).into())
     }
@@ -36,7 +37,7 @@ impl FromStr for Fingerprint {
     }
 }
 
-/// What we call a certificate. Shown as 32 lower-case hexadecimal digits.
+/// A certificate's identifier. Displayed as 32 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct CertificateId(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 16]);
@@ -51,7 +52,7 @@ impl FromStr for CertificateId {
     }
 }
 
-/// What we call a token. Shown as 32 lower-case hexadecimal digits.
+/// A token's identifier. Displayed as 32 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct TokenId(#[cbor(n(0), with = "minicbor::bytes")] pub [u8; 16]);
@@ -90,8 +91,8 @@ macro_rules! hex {
 }
 hex!(Fingerprint CertificateId TokenId);
 
-/// A certificate's serial number: 1 to 20 bytes, big-endian, without leading zeros (RFC 5280 section 4.1.2.2).
-/// Shown in hexadecimal with `0x`.
+/// A certificate's serial number: 1 to 20 bytes, big-endian, without leading zeros (RFC 5280 section
+/// 4.1.2.2). Shown in hexadecimal with `0x`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Serial(Vec<u8>);
 
@@ -99,10 +100,10 @@ impl Serial {
     const RULE: &str =
         "a number of at most 20 bytes: decimal, or hexadecimal as openssl, certutil and browsers print it";
 
-    /// The most bytes.
+    /// The maximum length in bytes.
     pub const LENGTH_MAX: usize = 20;
 
-    /// From big-endian bytes; leading zeros are dropped.
+    /// Creates a serial number from big-endian bytes, dropping leading zeros.
     pub fn from_bytes(bytes: &[u8]) -> Result<Serial, NameError> {
         let start = bytes.iter().position(|&byte| byte != 0).unwrap_or(bytes.len().saturating_sub(1));
         match &bytes[start..] {
@@ -129,13 +130,13 @@ impl FromStr for Serial {
     }
 }
 
-/// A serial number as tools print it and people paste it: `0x10`, `serial=10`, `Serial Number: 16 (0x10)`, `3F:A9:10`,
-/// `3f a9 10`, `10h`.
+/// A serial number as tools print it and people paste it: `0x10`, `serial=10`, `Serial Number: 16 (0x10)`,
+/// `3F:A9:10`, `3f a9 10`, `10h`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SerialText {
     /// The number.
     pub serial: Serial,
-    /// Where the text is digits alone, which may be either: what they are in hexadecimal, if that is another number.
+    /// The hexadecimal interpretation of an ambiguous, digits-only text, if it differs from the decimal one.
     pub in_hexadecimal: Option<Serial>,
 }
 
@@ -206,7 +207,7 @@ pub struct NodeId(#[n(0)] pub u64);
 pub struct Millis(#[n(0)] pub u64);
 
 impl Millis {
-    /// Takes what is shown of a time, and nothing else.
+    /// Parses exactly the `Display` format.
     #[must_use]
     pub fn parse(text: &str) -> Option<Millis> {
         let number = |from: usize, to: usize| text.get(from..to)?.parse::<u64>().ok();
@@ -219,13 +220,13 @@ impl Millis {
         (time.to_string() == text).then_some(time)
     }
 
-    /// Later by so many milliseconds, at most the end of time.
+    /// Adds milliseconds, saturating on overflow.
     #[must_use]
     pub fn plus(self, milliseconds: u64) -> Millis {
         Millis(self.0.saturating_add(milliseconds))
     }
 
-    /// Earlier by so many milliseconds, at least the epoch.
+    /// Subtracts milliseconds, saturating at the epoch.
     #[must_use]
     pub fn minus(self, milliseconds: u64) -> Millis {
         Millis(self.0.saturating_sub(milliseconds))
@@ -308,7 +309,7 @@ fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     hex_bytes(text).filter(|_| digits == 2 * N)?.try_into().ok()
 }
 
-/// A decimal number as big-endian bytes; `None` for what is no number or far too long.
+/// Converts a decimal number to big-endian bytes. Returns `None` if it is invalid or far too long.
 fn decimal_bytes(text: &str) -> Option<Vec<u8>> {
     if text.is_empty() || text.len() > 50 {
         return None;

@@ -1,7 +1,7 @@
-//! How changes became effective everywhere, for those who ask later.
+//! Stored records of completed fences.
 //!
-//! The leader's account of a fence is lost with it. Once the change is effective everywhere, that is kept as a row of its own, long after
-//! the events of that time are gone.
+//! The leader's in-memory fence state is lost with the leader. A completed fence is therefore stored in its
+//! own row, which outlives the events.
 
 use minicbor::{Decode, Encode};
 
@@ -11,7 +11,7 @@ use crate::ids::{Millis, NodeId, Revision};
 /// The fence of a revision that is effective everywhere.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct KeptFence {
-    /// Whose.
+    /// The fenced revision.
     #[n(0)]
     pub revision: Revision,
     /// The broker nodes of that time.
@@ -19,22 +19,22 @@ pub struct KeptFence {
     pub nodes: Vec<KeptFenceNode>,
 }
 
-/// Where a broker node stood in the end.
+/// The final state of one broker node in a fence.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct KeptFenceNode {
     /// Its number.
     #[n(0)]
     pub node: NodeId,
-    /// What it was called.
+    /// The node name.
     #[n(1)]
     pub name: String,
-    /// How it ended there.
+    /// How the fence completed on this node.
     #[n(2)]
     pub end: FenceEnd,
     /// Sessions that it cut.
     #[n(3)]
     pub sessions_cut: u64,
-    /// From its receipt of the event to its last gate shut, microseconds.
+    /// The time from the node's receipt of the event until it shut its last gate, in microseconds.
     #[n(4)]
     pub gate_micros: u64,
     /// From the commit to the leader's receipt of the acknowledgement, microseconds.
@@ -48,7 +48,7 @@ pub struct KeptFenceNode {
 /// Why no broker node serves what the revision denies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceEnd {
-    /// It confirmed the revision.
+    /// The node confirmed the revision.
     Confirmed,
     /// Its lease and grace were over: it served nobody.
     Fenced,
@@ -72,7 +72,7 @@ impl FenceEnd {
 
 numbered!(FenceEnd, "end of a fence");
 
-/// How far fences are kept.
+/// The extent of the stored fences.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KeptFences {
     /// Those of later revisions are still to come.

@@ -1,5 +1,6 @@
-//! The keys of the rows: a two-letter table, then its parts, each text ended by a zero byte, numbers big-endian.
-//! No name holds a zero byte, so no key of one table is a prefix of another's, and parts sort as their rows should.
+//! The keys of the rows: a two-letter table, then its parts, each text ended by a zero byte, numbers
+//! big-endian. No name holds a zero byte, so no key of one table is a prefix of another's, and parts sort as
+//! their rows should.
 //!
 //! | table | key | row |
 //! |---|---|---|
@@ -35,7 +36,7 @@
 //! | `po` | tenant, policy | [`Policy`](crate::Policy) |
 //! | `px` | tenant, attachment, policy | attachment and name of the policy |
 //! | `np` | tenant | how many of those there are |
-//! | `tm` | tenant, what clients call the topics | [`TopicMap`](crate::TopicMap) |
+//! | `tm` | tenant, client-side topic | [`TopicMap`](crate::TopicMap) |
 //! | `dn` | fingerprint | [`Denial`](crate::Denial): the denied set |
 //! | `dx` | notAfter, fingerprint | – |
 //! | `dp` | notAfter, fingerprint | a [`Denial`](crate::Denial) that was pruned from the denied set |
@@ -52,9 +53,9 @@
 //! | `si` | fingerprint | [`SignIn`](crate::SignIn) |
 //! | `fk` | revision | [`KeptFence`](crate::KeptFence) |
 //! | `fh` | | [`KeptFences`](crate::KeptFences) |
-//! | `mf` | | the replica that begins the log of messages |
+//! | `mf` | | the replica that bootstraps the message log |
 //! | `rb` | | [`Restored`](crate::Restored), until the audit log of the lost cluster was replayed |
-//! | `rq` | key of a request | what it came to |
+//! | `rq` | key of a request | its outcome |
 //! | `rx` | until when that is kept, key of the request | – |
 //! | `nr` | | how many of those there are |
 //! | `jt` | hash | [`JoinToken`](crate::JoinToken) |
@@ -153,7 +154,7 @@ pub(crate) fn devices(tenant: &TenantName) -> Vec<u8> {
     Key::of(b"de").text(tenant).end()
 }
 
-/// Of those whose names begin so.
+/// The key prefix of devices whose names start with `beginning`.
 pub(crate) fn devices_named(tenant: &TenantName, beginning: &str) -> Vec<u8> {
     Key::of(b"de").text(tenant).bytes(beginning.as_bytes()).end()
 }
@@ -317,7 +318,7 @@ pub(crate) fn token(fingerprint: &Fingerprint) -> Vec<u8> {
     Key::of(&TOKENS).bytes(&fingerprint.0).end()
 }
 
-/// Tokens whose fingerprint begins so: one.
+/// The key prefix of the token with this id.
 pub(crate) fn token_by_id(id: &TokenId) -> Vec<u8> {
     Key::of(&TOKENS).bytes(&id.0).end()
 }
@@ -360,7 +361,8 @@ pub(crate) fn attachments(tenant: &TenantName) -> Vec<u8> {
     Key::of(&ATTACHMENTS).text(tenant).end()
 }
 
-/// The policies with one attachment; the name follows. A label with a value has `=` before that, so that an empty one is one.
+/// Policies with a given attachment; the policy name follows. A label value is prefixed with `=` to
+/// distinguish an empty value from none.
 pub(crate) fn attached(tenant: &TenantName, attachment: &Attachment) -> Vec<u8> {
     let key = Key(attachments(tenant));
     match attachment {

@@ -1,9 +1,9 @@
 //! Tenants, devices, certificates, passwords, tokens and authorities: states, commands, events, view.
 //!
-//! This crate is the domain and does no I/O: no clock, no randomness, no sockets, no files. A replica feeds it
-//! [`Command`]s in log order through [`apply()`], which reads through a [`Reader`] and answers with the rows to
-//! write, the outcome or refusal, and the [`Event`] for the brokers. A broker feeds those events to its [`View`]
-//! and asks it for a [`Verdict`] on each connection.
+//! This crate is the domain and does no I/O: no clock, no randomness, no sockets, no files. A replica feeds
+//! it [`Command`]s in log order through [`apply()`], which reads through a [`Reader`] and returns the
+//! rows to write, the outcome or refusal, and the [`Event`] for the brokers. A broker feeds those events to
+//! its [`View`] and queries it for a [`Verdict`] on each connection.
 //!
 //! ```text
 //!  administrator ── Command ──▶ apply(reader) ──▶ Applied { writes, result, event }
@@ -13,7 +13,8 @@
 //!                            query::* (reads)                  View::verdict(principal, now)
 //! ```
 //!
-//! A dry run of a command is [`apply()`] on a reader of now, its writes dropped: it counts as the command would.
+//! A dry run calls [`apply()`] on the current state and discards the writes, so it reports the same counts as
+//! the real command.
 
 mod admission;
 pub mod apply;

@@ -20,15 +20,15 @@ pub const PASSWORDS_PER_DEVICE_MAX: usize = count!(100, model: 2);
 pub const TOKENS_PER_DEVICE_MAX: usize = count!(100, model: 2);
 /// Bytes of a password's salt, at least.
 pub const SALT_BYTES_MIN: usize = 8;
-/// Bytes of a password's salt, where nobody says otherwise.
+/// The default salt length in bytes.
 pub const SALT_BYTES_DEFAULT: usize = 16;
 /// Bytes of a password's salt, at most.
 pub const SALT_BYTES_MAX: usize = 64;
 /// Iterations of a password's hash, at least (RFC 7677 section 4).
 pub const ITERATIONS_MIN: u32 = 4_096;
-/// Iterations of a password's hash, where nobody says otherwise.
+/// The default iteration count of a password hash.
 pub const ITERATIONS_DEFAULT: u32 = 10_000;
-/// Iterations of a password's hash, at most: it is the device that works them off, at each connect.
+/// The maximum iteration count of a password hash. The device computes the hash on every connect.
 pub const ITERATIONS_MAX: u32 = 1_000_000;
 /// Bytes of the client identifier that a password is bound to.
 pub const CLIENT_ID_BYTES_MAX: usize = 1_024;
@@ -52,17 +52,17 @@ pub const NODES_MAX: u64 = count!(10_000, model: 3);
 pub const REPLICAS_MAX: usize = count!(31, model: 3);
 /// Names of broker nodes that are drained.
 pub const DRAINED_MAX: usize = count!(1_000, model: 2);
-/// The longest time in which sessions are sent away, milliseconds.
+/// The longest drain period, in milliseconds.
 pub const DRAIN_DURATION_MS_MAX: u64 = 24 * 3_600_000;
 /// Join tokens that have not expired.
 pub const JOIN_TOKENS_MAX: u64 = count!(1_000, model: 2);
 /// Administrators.
 pub const ADMINISTRATORS_MAX: u64 = count!(1_000, model: 2);
-/// Requests whose outcome is kept, because they may come again.
+/// Request outcomes that are stored for retries.
 pub const REQUESTS_KEPT_MAX: u64 = count!(1_000_000, model: 2);
-/// For how long it is kept.
+/// How long a request outcome is stored, in milliseconds.
 pub const REQUEST_KEPT_MS: u64 = 24 * 3_600_000;
-/// Browsers that are let in, and links that let one in.
+/// Console sessions and sign-in links.
 pub const SIGN_INS_MAX: u64 = count!(1_000, model: 2);
 /// Rows of broker nodes in all fences that are kept; the oldest fences go first.
 pub const KEPT_FENCE_NODES_MAX: u64 = count!(1_000_000, model: 2);
@@ -86,8 +86,8 @@ pub const COMPANIONS_MAX: usize = count!(8, model: 2);
 pub const KNOWN_INTERMEDIATES_MAX: usize = count!(256, model: 3);
 /// Certificates in one command that links them to an authority.
 pub const LINK_MAX: usize = count!(10_000, model: 2);
-/// Linked certificates that an authority can deny while [`Feature::DurableRevocation`](crate::Feature) is not in use. They
-/// are then denied one by one, and their event must fit into one message.
+/// Linked certificates that an authority can deny while [`Feature::DurableRevocation`](crate::Feature) is not
+/// in use. They are then denied one by one, and their event must fit into one message.
 pub const LINKED_PER_AUTHORITY_MAX: usize = count!(50_000, model: 2);
 /// Authorities of one tenant, including the deleted ones, which broker nodes keep.
 pub const AUTHORITIES_WITH_DELETED_MAX: usize = count!(1_000, model: 3);

@@ -14,11 +14,11 @@ pub type Labels = BTreeMap<LabelKey, LabelValue>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field} `{value}` is not valid: {rule}")]
 pub struct NameError {
-    /// What the text was given as.
+    /// The field that was being parsed.
     pub field: &'static str,
     /// The text, cut after 64 characters.
     pub value: String,
-    /// What a valid text is.
+    /// The rule for valid values.
     pub rule: &'static str,
 }
 
@@ -184,7 +184,7 @@ name!(
     "1 to 64 of a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
-    /// What a password is called within its tenant. ASCII, so that `SASLprep` (RFC 4013) leaves it as it is.
+    /// The name of a password within its tenant. It is ASCII, so `SASLprep` (RFC 4013) does not change it.
     Username, "username", 1..=128, username, username,
     "1 to 128 printable ASCII characters, neither space nor /"
 );
@@ -210,7 +210,8 @@ name!(
 );
 
 impl Username {
-    /// What a client gives as its username: `tenant/username`, or a username of the tenant at home. `None`: it cannot be one.
+    /// Parses a client's username: `tenant/username`, or a username in the `home` tenant. Returns `None` if
+    /// it is invalid.
     pub fn within(text: &str, home: TenantName) -> Option<(TenantName, Username)> {
         match text.split_once('/') {
             Some((tenant, username)) => Some((tenant.parse().ok()?, username.parse().ok()?)),

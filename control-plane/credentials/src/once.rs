@@ -1,17 +1,17 @@
-//! Requests that come again because their answer was lost: the first of them is carried out, and the others are told what it came to.
+//! Idempotent requests: the first attempt is applied, and retries return its outcome.
 
 use minicbor::{Decode, Encode};
 
 use crate::ids::Millis;
 use crate::outcome::Outcome;
 
-/// Marks a command as the one of a request that may come again. Both are hashes that tell nothing to who reads the log.
+/// Identifies a request that may be retried. Both fields are hashes, so the log reveals neither input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Once {
-    /// Of the caller, and the key by which it knows its request.
+    /// The hash of the caller and its idempotency key.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub key: [u8; 32],
-    /// Of everything that the request says.
+    /// The hash of the whole request.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub request: [u8; 32],
 }
@@ -22,10 +22,10 @@ pub(crate) struct Answered {
     /// As in [`Once`].
     #[cbor(n(0), with = "minicbor::bytes")]
     pub(crate) request: [u8; 32],
-    /// What it came to.
+    /// The original outcome.
     #[n(1)]
     pub(crate) outcome: Outcome,
-    /// From then on its key is free again.
+    /// When the key can be reused.
     #[n(2)]
     pub(crate) until: Millis,
 }

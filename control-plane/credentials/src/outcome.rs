@@ -1,4 +1,4 @@
-//! What a command comes to: an outcome, or a refusal that says what to do about it.
+//! The result of a command: an outcome, or a refusal with a remedy.
 
 use minicbor::{Decode, Encode};
 
@@ -13,8 +13,8 @@ pub struct Outcome {
     /// Wait for its fence to know the change effective everywhere.
     #[n(0)]
     pub revision: Revision,
-    /// Rows that changed. Of a transition, certificates: those whose own state changed; for a device, those whose
-    /// effective state changed; for a tenant or an authority, those below it.
+    /// The number of changed rows. A transition counts certificates: those whose own state changed; for a
+    /// device, those whose effective state changed; for a tenant or authority, those below it.
     #[n(1)]
     pub changed: u64,
     /// Matched, and in the wanted state already or beyond it.
@@ -58,7 +58,7 @@ pub enum Refusal {
         /// Its name.
         #[n(1)]
         value: String,
-        /// What to do.
+        /// The suggested remedy.
         #[n(2)]
         remedy: String,
     },
@@ -66,13 +66,13 @@ pub enum Refusal {
     #[error("{subject} is {from} and cannot become {to}")]
     #[n(2)]
     Illegal {
-        /// What was to change.
+        /// The target of the transition.
         #[n(0)]
         subject: String,
         /// Its state.
         #[n(1)]
         from: State,
-        /// The state that was asked for.
+        /// The requested state.
         #[n(2)]
         to: State,
     },
@@ -86,21 +86,21 @@ pub enum Refusal {
         /// Its value.
         #[n(1)]
         limit: u64,
-        /// What to do.
+        /// The suggested remedy.
         #[n(2)]
         remedy: String,
     },
-    /// A value that cannot be.
+    /// An invalid value.
     #[error("{field} `{value}` is not valid: {remedy}")]
     #[n(4)]
     Invalid {
-        /// Which.
+        /// The field.
         #[n(0)]
         field: String,
         /// The value, cut after 64 characters.
         #[n(1)]
         value: String,
-        /// What a valid one is.
+        /// The rule for valid values.
         #[n(2)]
         remedy: String,
     },
@@ -108,7 +108,7 @@ pub enum Refusal {
     #[error("the join token {problem}; make a new one with `revoqctl cluster join`")]
     #[n(5)]
     TokenInvalid {
-        /// What is wrong with it.
+        /// Why the token is invalid.
         #[n(0)]
         problem: String,
     },
@@ -116,13 +116,13 @@ pub enum Refusal {
     #[error("{subject} {problem}; {remedy}")]
     #[n(6)]
     Precondition {
-        /// What stands in the way.
+        /// The object that blocks the command.
         #[n(0)]
         subject: String,
-        /// How.
+        /// Why it blocks the command.
         #[n(1)]
         problem: String,
-        /// What to do.
+        /// The suggested remedy.
         #[n(2)]
         remedy: String,
     },
@@ -185,13 +185,13 @@ impl From<NameError> for Refusal {
     }
 }
 
-/// Why a query gives no answer.
+/// Why a query failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The store is at fault.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The one who asked is at fault.
+    /// The request was rejected.
     #[error(transparent)]
     Refused(#[from] Refusal),
 }

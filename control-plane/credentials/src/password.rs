@@ -1,7 +1,7 @@
-//! Passwords: what is kept of one, and how it is named among the credentials.
+//! Password verifiers and fingerprints.
 //!
-//! A password is known to its device alone. Kept is its verifier for SCRAM-SHA-256 (RFC 5802 section 3, RFC 7677),
-//! with which a device can be verified and not be imitated; or a hash that was imported from mosquitto.
+//! Only the device knows its password. The cluster stores either a SCRAM-SHA-256 verifier (RFC 5802 section
+//! 3, RFC 7677), which can authenticate the device but not impersonate it, or a hash imported from mosquitto.
 
 use std::fmt;
 
@@ -16,8 +16,8 @@ use crate::limits::{ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX, SALT_BYTES_M
 use crate::names::{DeviceName, NameError, TenantName, Username};
 use crate::state::Status;
 
-/// What a password is verified by. Whoever has it can guess the password as fast as the iterations allow: it is a secret,
-/// and is not printed.
+/// A password verifier. It allows offline guessing, slowed only by the iteration count, so it is secret and
+/// is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Verifier {
     /// For SCRAM-SHA-256, and for CONNECT.
@@ -27,8 +27,8 @@ pub enum Verifier {
 }
 
 impl Verifier {
-    /// For SCRAM, from its parts: a salt of [`SALT_BYTES_MIN`] to [`SALT_BYTES_MAX`] bytes, [`ITERATIONS_MIN`] to
-    /// [`ITERATIONS_MAX`] iterations.
+    /// For SCRAM, from its parts: a salt of [`SALT_BYTES_MIN`] to [`SALT_BYTES_MAX`] bytes,
+    /// [`ITERATIONS_MIN`] to [`ITERATIONS_MAX`] iterations.
     ///
     /// # Errors
     /// Names the part that is out of its range.
@@ -46,7 +46,7 @@ impl Verifier {
         Ok(Verifier::Scram(ScramVerifier { salt, iterations, stored_key, server_key }))
     }
 
-    /// How often the hash is iterated: what one guess costs.
+    /// The iteration count, which determines the cost of a guess.
     pub fn iterations(&self) -> u32 {
         match self {
             Verifier::Scram(scram) => scram.iterations,
@@ -54,7 +54,7 @@ impl Verifier {
         }
     }
 
-    /// What a replica must know to keep it; `None`: every release does.
+    /// The feature that this verifier requires, or `None` if every release supports it.
     pub(crate) fn feature(&self) -> Option<Feature> {
         match self {
             Verifier::Scram(_) => None,
@@ -104,7 +104,7 @@ impl<'b, C> Decode<'b, C> for Verifier {
     }
 }
 
-/// For SCRAM-SHA-256 (RFC 5802 section 3).
+/// A SCRAM-SHA-256 verifier (RFC 5802 section 3).
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ScramVerifier {
     #[cbor(n(0), with = "minicbor::bytes")]
@@ -123,7 +123,7 @@ impl ScramVerifier {
         &self.salt
     }
 
-    /// How often the hash is iterated.
+    /// The iteration count.
     pub fn iterations(&self) -> u32 {
         self.iterations
     }
@@ -133,7 +133,7 @@ impl ScramVerifier {
         &self.stored_key
     }
 
-    /// With which the server proves that it has the verifier.
+    /// The `ServerKey`, with which the server proves that it has the verifier.
     pub fn server_key(&self) -> &[u8; 32] {
         &self.server_key
     }
@@ -180,7 +180,8 @@ pub struct MosquittoHash {
 }
 
 impl MosquittoHash {
-    /// From its parts: a salt of at most [`SALT_BYTES_MAX`] bytes, 1 to [`ITERATIONS_MAX`] iterations.
+    /// Creates a hash from its parts: 1 to [`SALT_BYTES_MAX`] bytes of salt and 1 to [`ITERATIONS_MAX`]
+    /// iterations.
     ///
     /// # Errors
     /// Names the part that is out of its range.
@@ -199,12 +200,12 @@ impl MosquittoHash {
         Ok(MosquittoHash { algorithm, iterations, salt, hash })
     }
 
-    /// How the hash is made.
+    /// The hash algorithm.
     pub fn algorithm(&self) -> MosquittoAlgorithm {
         self.algorithm
     }
 
-    /// How often the hash is iterated; 1 with [`MosquittoAlgorithm::Sha512`].
+    /// The iteration count; 1 with [`MosquittoAlgorithm::Sha512`].
     pub fn iterations(&self) -> u32 {
         self.iterations
     }
@@ -232,7 +233,7 @@ impl fmt::Debug for ScramVerifier {
     }
 }
 
-/// Is this a number of iterations?
+/// Validates an iteration count.
 ///
 /// # Errors
 /// Outside of [`ITERATIONS_MIN`] to [`ITERATIONS_MAX`].
@@ -243,22 +244,23 @@ pub fn check_iterations(iterations: u32) -> Result<(), NameError> {
     Err(NameError::new("iterations", &iterations.to_string(), "a number from 4096 to 1000000"))
 }
 
-/// A password of a device. One username has one password; setting it again makes another credential, and ends this one.
+/// A password of a device. One username has one password; setting it again makes another credential, and ends
+/// this one.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Password {
-    /// Where it lives.
+    /// The tenant.
     #[n(0)]
     pub tenant: TenantName,
-    /// What it is called, with the tenant.
+    /// The username, unique within the tenant.
     #[n(1)]
     pub username: Username,
-    /// Whose it is.
+    /// The owning device.
     #[n(2)]
     pub device: DeviceName,
     /// Names it among the credentials; see [`Password::fingerprint_of`].
     #[n(3)]
     pub fingerprint: Fingerprint,
-    /// By which it is verified.
+    /// The verifier.
     #[n(4)]
     pub verifier: Verifier,
     /// The only client identifier that may use it.
@@ -282,13 +284,14 @@ pub struct Password {
 }
 
 impl Password {
-    /// Names the password that is set at a revision. Another one of the same username has another name, so that what is
-    /// denied of one is not of the other. No certificate has this name: DER never begins with an `r`.
+    /// Computes the fingerprint of the password set at a revision. Each password of a username has its own
+    /// fingerprint, so it is denied independently. It cannot collide with a certificate: DER never starts
+    /// with `r`.
     pub fn fingerprint_of(tenant: &TenantName, username: &Username, revision: Revision) -> Fingerprint {
         named(b"revoq-password-1\n", tenant, username, &revision.0.to_be_bytes())
     }
 
-    /// Names what a look-up of a username is kept by, whatever password it has.
+    /// The cache key for lookups of a username, independent of its password.
     pub fn look_up_key(tenant: &TenantName, username: &Username) -> Fingerprint {
         named(b"revoq-username-1\n", tenant, username, &[])
     }

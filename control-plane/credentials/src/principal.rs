@@ -9,11 +9,11 @@ use crate::names::{AuthorityName, DeviceName, TenantName};
 /// The authenticated identity of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Principal {
-    /// Where it belongs.
+    /// The tenant.
     pub tenant: TenantName,
     /// Absent for an anonymous client.
     pub device: Option<DeviceName>,
-    /// How it proved that in the handshake of the transport.
+    /// How the client authenticated in the transport handshake.
     pub credential: Credential,
     /// The password or token that it has, besides a certificate or instead of one.
     pub secret: Option<Secret>,
@@ -41,7 +41,7 @@ impl Principal {
         }
     }
 
-    /// All by which its credentials may be denied: its session falls with each of them.
+    /// All fingerprints under which the principal can be denied. A denial of any of them cuts the session.
     pub fn fingerprints(&self) -> impl Iterator<Item = Fingerprint> + use<> {
         self.shown().chain(self.twin())
     }
@@ -57,18 +57,18 @@ impl Principal {
     }
 }
 
-/// A credential that a client says, and does not show in the handshake of the transport.
+/// A password or token, sent separately from the transport handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Secret {
-    /// What it is.
+    /// The kind of secret.
     pub kind: SecretKind,
-    /// Which.
+    /// The credential's fingerprint.
     pub fingerprint: Fingerprint,
     /// Valid until, inclusive; `None`: it does not expire.
     pub not_after: Option<Millis>,
 }
 
-/// What a [`Secret`] is.
+/// The kind of a [`Secret`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SecretKind {
     /// A password.
@@ -77,16 +77,17 @@ pub enum SecretKind {
     Token,
 }
 
-/// How a connection proved who it is in the handshake of the transport.
+/// How a connection authenticated in the transport handshake.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Credential {
-    /// Not at all.
+    /// No client certificate.
     Anonymous,
-    /// By a client certificate.
+    /// A client certificate.
     Certificate {
-        /// Which.
+        /// The credential's fingerprint.
         fingerprint: Fingerprint,
-        /// Of its [twin](crate::x509::twin), where a chain vouched for it: that may be the one that was issued, and is denied.
+        /// The fingerprint of its [twin](crate::x509::twin), if it was verified through a chain. The twin may
+        /// be the certificate that was issued and denied.
         twin: Option<Fingerprint>,
         /// The nearest authority above it when the client authenticated, if there was one.
         authority: Option<AuthorityName>,

@@ -13,7 +13,7 @@ use crate::state::Status;
 /// The cluster itself; one row.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Cluster {
-    /// What its operators call it.
+    /// The cluster name.
     #[n(0)]
     pub name: String,
     /// The certificate of the cluster authority, DER.
@@ -44,16 +44,16 @@ pub struct Tenant {
     pub created: Millis,
 }
 
-/// The thing that owns credentials.
+/// A named identity that owns credentials.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Device {
-    /// Where it lives.
+    /// The tenant.
     #[n(0)]
     pub tenant: TenantName,
     /// Its name.
     #[n(1)]
     pub name: DeviceName,
-    /// For selectors.
+    /// The labels, which selectors match.
     #[n(2)]
     pub labels: Labels,
     /// A denied device denies its certificates.
@@ -62,10 +62,10 @@ pub struct Device {
     /// When it was created.
     #[n(4)]
     pub created: Millis,
-    /// How many certificates it has, those revoked included, those deleted not.
+    /// The number of certificates, including revoked but not deleted ones.
     #[n(5)]
     pub certificates: u32,
-    /// The external authority whose rule made it at the first use of a certificate; `None`: somebody created it.
+    /// The external authority whose first-use rule created the device. `None` if it was created explicitly.
     #[n(6)]
     pub made_by: Option<AuthorityName>,
 }
@@ -73,7 +73,7 @@ pub struct Device {
 /// A certificate authority that we issue with or trust.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Authority {
-    /// Where it lives.
+    /// The tenant.
     #[n(0)]
     pub tenant: TenantName,
     /// Its name.
@@ -100,11 +100,12 @@ pub struct Authority {
     /// Its private key, sealed; absent for a trusted external authority, and once it is deleted.
     #[cbor(n(8), with = "crate::codec::optional_bytes", has_nil)]
     pub sealed_key: Option<Vec<u8>>,
-    /// Of an external one: what becomes of its certificates that are not registered. `None`: they are refused.
+    /// An external authority's rule for unregistered certificates. `None` rejects them.
     #[n(9)]
     pub first_use: Option<FirstUse>,
-    /// The revision that added it or last changed its state, if [`Feature::DurableRevocation`](crate::Feature) was in use
-    /// then. A deleted authority denies only the certificates that were registered before.
+    /// The revision that added it or last changed its state, if
+    /// [`Feature::DurableRevocation`](crate::Feature) was in use then. A deleted authority denies only the
+    /// certificates that were registered before.
     #[n(10)]
     pub changed: Option<Revision>,
 }
@@ -124,16 +125,16 @@ impl fmt::Debug for Authority {
 /// A certificate of a device.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Certificate {
-    /// What we call it.
+    /// The certificate id.
     #[n(0)]
     pub id: CertificateId,
-    /// Where it lives.
+    /// The tenant.
     #[n(1)]
     pub tenant: TenantName,
-    /// Whose it is.
+    /// The owning device.
     #[n(2)]
     pub device: DeviceName,
-    /// Who issued it; of a leaf that was registered, the authority of ours or trusted by us that signed it, where one did.
+    /// The issuing authority. For a registered leaf, the device authority that signed it, if any.
     #[n(3)]
     pub authority: Option<AuthorityName>,
     /// SHA-256 of the DER.
@@ -172,14 +173,14 @@ pub struct Certificate {
     /// The revision of its last change of state.
     #[n(15)]
     pub revision: Revision,
-    /// The certificate. In a row of its own, so that a change of state does not rewrite it; queries that answer
-    /// with certificates fill it in.
+    /// The certificate. In a row of its own, so that a change of state does not rewrite it; queries that
+    /// answer with certificates fill it in.
     #[cbor(skip)]
     pub der: Vec<u8>,
 }
 
-/// What goes with a certificate that was registered and not issued here. In a row of its own; certificates that the first
-/// release registered have none until they are linked.
+/// Additional data of a registered certificate, stored in its own row. Certificates registered by the first
+/// release have none until they are linked.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Registration {
     /// The certificates that were given with it and are on a path above it, nearest first.
@@ -188,8 +189,8 @@ pub struct Registration {
     /// The authorities that it is linked to. The one in its row is among them only if it was trusted later.
     #[n(1)]
     pub authorities: Vec<AuthorityName>,
-    /// It was registered suspended at this revision, by the rule of its authority. Once its state has changed, that is
-    /// history: see [`query::awaits_approval`](crate::query::awaits_approval).
+    /// It was registered suspended at this revision, by the rule of its authority. Once its state has
+    /// changed, that is history: see [`query::awaits_approval`](crate::query::awaits_approval).
     #[n(2)]
     pub suspended_at: Option<Revision>,
     /// The revision that registered it, if [`Feature::DurableRevocation`](crate::Feature) was in use then.
@@ -208,7 +209,7 @@ pub struct Companion {
     pub der: Vec<u8>,
 }
 
-/// What a node is.
+/// The kind of node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NodeKind {
     /// A process of the control plane.
@@ -249,16 +250,16 @@ pub struct Node {
     /// Never used twice.
     #[n(0)]
     pub id: NodeId,
-    /// What it calls itself. Broker nodes may share one: each start without a certificate is a new node.
+    /// The node name. Broker nodes may share a name: each start without a certificate creates a new node.
     #[n(1)]
     pub name: NodeName,
-    /// What it is.
+    /// The kind of node.
     #[n(2)]
     pub kind: NodeKind,
-    /// `host:port` at which others of its kind reach it. A broker node has none until it says so.
+    /// The `host:port` for nodes of the same kind. A broker node has none until it announces one.
     #[n(3)]
     pub address: Option<String>,
-    /// Of its certificate of the cluster authority.
+    /// The fingerprint of the node's certificate, issued by the cluster authority.
     #[n(4)]
     pub fingerprint: Fingerprint,
     /// When it joined.
@@ -272,7 +273,7 @@ pub struct Node {
 /// A replica that the cluster is to have.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Seat {
-    /// What it calls itself.
+    /// The node name.
     #[n(0)]
     pub name: NodeName,
     /// `host:port` at which the others reach it.
@@ -280,22 +281,22 @@ pub struct Seat {
     pub address: String,
 }
 
-/// Broker nodes that an administrator wants to serve nobody. Named as they call themselves, because one that starts again is a
-/// new node of the same name.
+/// A request to drain broker nodes. They are identified by name, because a restarted node is a new node with
+/// the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Drained {
-    /// Which.
+    /// The node name.
     #[n(0)]
     pub name: NodeName,
-    /// When that was asked for.
+    /// When the drain was requested.
     #[n(1)]
     pub since: Millis,
-    /// The time in which their sessions are sent away, milliseconds.
+    /// The period over which clients are disconnected, in milliseconds.
     #[n(2)]
     pub duration_ms: u64,
 }
 
-/// What an administrator may do.
+/// An administrator's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
     /// Everything.
@@ -334,38 +335,38 @@ impl fmt::Display for Role {
 
 numbered!(Role, "role");
 
-/// Somebody whom the API listens to.
+/// An identity that may call the API.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Administrator {
     /// Its name.
     #[n(0)]
     pub name: AdministratorName,
-    /// What it may do.
+    /// An administrator's role.
     #[n(1)]
     pub role: Role,
-    /// Of what it shows: its certificate of the cluster authority, or its token.
+    /// The fingerprint of the administrator's certificate or API token.
     #[n(2)]
     pub fingerprint: Fingerprint,
-    /// When that ends.
+    /// When the credential expires.
     #[n(3)]
     pub not_after: Millis,
     /// The only tenant that it may see and change; `None`: the whole cluster.
     #[n(4)]
     pub tenant: Option<TenantName>,
-    /// What it shows; `None`: a certificate.
+    /// The kind of credential. `None` means a certificate.
     #[n(5)]
     pub shows: Option<Shown>,
 }
 
-/// What an administrator may show instead of a certificate.
+/// An administrator credential other than a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Shown {
-    /// A secret text, in requests over HTTP.
+    /// An API token, sent in HTTP requests.
     #[n(0)]
     Token,
 }
 
-/// What stands before an administrator's fingerprint in the audit log.
+/// The label that precedes an administrator's fingerprint in the audit log.
 pub(crate) fn shown_in_log(shows: Option<Shown>) -> &'static str {
     match shows {
         None => "fingerprint",
@@ -389,19 +390,19 @@ pub struct JoinToken {
     /// SHA-256 of the secret.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub hash: [u8; 32],
-    /// What may join with it.
+    /// The kind of node that may join.
     #[n(1)]
     pub kind: NodeKind,
-    /// How often; `None` without limit, brokers only.
+    /// The remaining uses. `None` means unlimited, and is allowed only for broker nodes.
     #[n(2)]
     pub uses_left: Option<u32>,
-    /// Until when.
+    /// When the token expires.
     #[n(3)]
     pub expires: Millis,
 }
 
-/// The keys of TLS session tickets, as opaque bytes: sealed on their way through the log and in rows; a broker
-/// puts what the wire gave it.
+/// TLS session ticket keys as opaque bytes. They are sealed in the log and in rows; a broker node stores them
+/// as received.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub struct SealedTicketKeys(#[cbor(n(0), with = "minicbor::bytes")] pub Vec<u8>);
@@ -415,7 +416,7 @@ impl fmt::Debug for SealedTicketKeys {
 /// One line of the audit log; see [`audit`](crate::audit) for the hash.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AuditEntry {
-    /// From 1, without gaps.
+    /// The entry number. Numbers start at 1 and have no gaps.
     #[n(0)]
     pub number: u64,
     /// The revision of the command.
@@ -424,13 +425,13 @@ pub struct AuditEntry {
     /// When the command was proposed.
     #[n(2)]
     pub time: Millis,
-    /// Who asked.
+    /// The caller.
     #[n(3)]
     pub actor: String,
-    /// What was asked: `suspend`, `issue`, `setting.set` …
+    /// The action, such as `suspend`, `issue` or `setting.set`.
     #[n(4)]
     pub action: String,
-    /// What it was about.
+    /// The subject of the action.
     #[n(5)]
     pub subject: String,
     /// The state or value before; empty where there is none, or more than one.
@@ -451,8 +452,8 @@ pub struct AuditEntry {
     /// SHA-256 over the hash before and the other fields.
     #[cbor(n(11), with = "minicbor::bytes")]
     pub hash: [u8; 32],
-    /// The encoded operation that repeats the entry in a restored cluster; see [`replay`](crate::replay). It is not
-    /// part of the hash, so that released programs can verify the entry.
+    /// The encoded operation that repeats the entry in a restored cluster; see [`replay`](crate::replay). It
+    /// is not part of the hash, so that released programs can verify the entry.
     #[cbor(n(12), with = "crate::codec::optional_bytes", has_nil)]
     pub record: Option<Vec<u8>>,
 }

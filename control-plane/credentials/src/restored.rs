@@ -1,4 +1,4 @@
-//! What a cluster remembers that began with the rows of a backup.
+//! The state of a cluster that was restored from a backup.
 
 use minicbor::{Decode, Encode};
 
@@ -6,7 +6,7 @@ use crate::ids::{CertificateId, Fingerprint, Millis, Revision, Serial};
 use crate::names::{AuthorityName, DeviceName, TenantName};
 use crate::query::AuditHead;
 
-/// As long as this row is there, devices are kept out: some may have been denied after the backup.
+/// Devices are rejected while this row exists, because some may have been denied after the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Restored {
     /// The revision of the backup.
@@ -34,7 +34,7 @@ pub struct ReplayProgress {
     pub unfinished: u64,
 }
 
-/// A certificate of which only the audit log tells.
+/// A certificate that is known only from the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "as in `Certificate`")]
 pub struct RecalledCertificate {
@@ -54,7 +54,7 @@ pub struct RecalledCertificate {
     pub not_after: Millis,
     #[n(7)]
     pub issued: Millis,
-    /// It waits for somebody's approval.
+    /// Whether it awaits approval.
     #[n(8)]
     pub is_suspended: bool,
 }

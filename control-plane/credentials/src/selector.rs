@@ -1,4 +1,4 @@
-//! Selectors: what a transition is about.
+//! Selectors: the targets of a transition.
 
 use std::fmt;
 
@@ -15,8 +15,8 @@ pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);
 /// How an issuer is named.
 #[derive(Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Issuer {
-    /// As an RFC 4514 string. Case, spaces around `,` and `=`, and the direction of the RDNs do not matter, so
-    /// that what openssl prints can be pasted.
+    /// As an RFC 4514 string. Case, spaces around `,` and `=`, and the direction of the RDNs do not matter,
+    /// so that what openssl prints can be pasted.
     #[n(0)]
     Text(#[n(0)] String),
     /// The DER of the Name.
@@ -39,12 +39,12 @@ impl fmt::Debug for Issuer {
     }
 }
 
-/// What a transition is about.
+/// The targets of a transition.
 ///
-/// `Tenant` and `Authority` change the state of that row, in one event, whatever is below it. `Device` changes the
-/// state of the device, and its credentials with it: their own states stay, unless it is deleted. All others name
-/// credentials and change each one's own state; `Label` names the credentials of the devices that carry the
-/// label, and leaves the devices themselves alone.
+/// `Tenant` and `Authority` change the state of that row, in one event, whatever is below it. `Device`
+/// changes the state of the device, and its credentials with it: their own states stay, unless it is deleted.
+/// All others name credentials and change each one's own state; `Label` names the credentials of the devices
+/// that carry the label, and leaves the devices themselves alone.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Selector {
     /// One certificate.
@@ -57,7 +57,7 @@ pub enum Selector {
     /// with RFC 5280.
     #[n(2)]
     Serial {
-        /// Who issued it.
+        /// The issuer.
         #[n(0)]
         issuer: Issuer,
         /// Its number.
@@ -67,7 +67,7 @@ pub enum Selector {
     /// A device.
     #[n(3)]
     Device {
-        /// Where it lives.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
         /// Its name.
@@ -77,7 +77,7 @@ pub enum Selector {
     /// The credentials of the devices that carry a label.
     #[n(4)]
     Label {
-        /// Where they live.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
         /// The label's key.
@@ -93,7 +93,7 @@ pub enum Selector {
     /// An authority.
     #[n(6)]
     Authority {
-        /// Where it lives.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
         /// Its name.
@@ -103,10 +103,10 @@ pub enum Selector {
     /// The certificates that were issued or registered before a time, whatever their notBefore says.
     #[n(7)]
     IssuedBefore {
-        /// Where they live.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// Who issued them; `None`: every authority of the tenant, and registered leaves.
+        /// The issuing authority. `None` selects all authorities of the tenant, and registered leaves.
         #[n(1)]
         authority: Option<AuthorityName>,
         /// Exclusive.
@@ -116,10 +116,10 @@ pub enum Selector {
     /// One password.
     #[n(8)]
     Password {
-        /// Where it lives.
+        /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// What it is called by.
+        /// The username.
         #[n(1)]
         username: Username,
     },

@@ -1,24 +1,24 @@
-//! Browsers that administrators let in.
+//! Console sign-in.
 //!
-//! An administrator asks for a link. Whoever opens it first, within a minute, is let in in the administrator's name, and shows a cookie from
-//! then on. The secrets of both are known by their fingerprints only.
+//! An administrator requests a link. The first browser to open it within a minute is signed in as that
+//! administrator, and then authenticates with a cookie. Only the fingerprints of the two secrets are stored.
 
 use minicbor::{Decode, Encode};
 
 use crate::ids::{Fingerprint, Millis};
 
-/// A browser that is not used for so long has to be let in again, milliseconds.
+/// The idle timeout of a console session, in milliseconds.
 pub const IDLE_MS: u64 = 30 * 60_000;
 /// Its last use is not noted again within this time, milliseconds.
 pub const USE_RESOLUTION_MS: u64 = 60_000;
 
-/// A browser that is let in, or will be when it opens the link.
+/// A console session, or a sign-in link that has not been opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct SignIn {
-    /// Of the secret that it shows: that of the link, then that of the cookie.
+    /// The fingerprint of the current secret: first the link's, then the cookie's.
     #[n(0)]
     pub fingerprint: Fingerprint,
-    /// Of the administrator's certificate: it ends with that.
+    /// The fingerprint of the administrator's certificate. The session ends with that certificate.
     #[n(1)]
     pub certificate: Fingerprint,
     /// When it ends at the latest.
@@ -30,53 +30,53 @@ pub struct SignIn {
 }
 
 impl SignIn {
-    /// Whether it has come to its end.
+    /// Whether the link or session has expired.
     #[must_use]
     pub fn has_ended(&self, now: Millis) -> bool {
         now > self.not_after || self.used.is_some_and(|used| now > used.plus(IDLE_MS))
     }
 }
 
-/// What becomes of a browser.
+/// A step in the life of a console session.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SignInStep {
-    /// There is a link for it.
+    /// Creates a sign-in link.
     #[n(0)]
     Offer {
-        /// Of the link.
+        /// The link's fingerprint.
         #[n(0)]
         link: Fingerprint,
-        /// Of the administrator who asked.
+        /// The fingerprint of the requesting administrator's certificate.
         #[n(1)]
         certificate: Fingerprint,
         /// When the link ends.
         #[n(2)]
         not_after: Millis,
     },
-    /// It opened the link, which nobody can do again.
+    /// Redeems the single-use link.
     #[n(1)]
     Redeem {
-        /// Of the link.
+        /// The link's fingerprint.
         #[n(0)]
         link: Fingerprint,
-        /// Of the cookie that it shows from now on.
+        /// The cookie's fingerprint.
         #[n(1)]
         cookie: Fingerprint,
-        /// When that ends.
+        /// When the session expires.
         #[n(2)]
         not_after: Millis,
     },
-    /// It is still in use.
+    /// Records activity in the session.
     #[n(2)]
     Use {
-        /// Of its cookie.
+        /// The cookie's fingerprint.
         #[n(0)]
         cookie: Fingerprint,
     },
-    /// Its user has signed out.
+    /// Signs the user out.
     #[n(3)]
     End {
-        /// Of its cookie.
+        /// The cookie's fingerprint.
         #[n(0)]
         cookie: Fingerprint,
     },

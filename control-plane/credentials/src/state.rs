@@ -50,13 +50,13 @@ impl State {
         State::ALL.into_iter().find(|state| state.code() == code)
     }
 
-    /// Whether it keeps its owner out.
+    /// Whether authentication is rejected in this state.
     pub fn is_denied(self) -> bool {
         self >= State::Suspended
     }
 
-    /// Whether sessions that wait for their clients end with it. What was revoked because another credential has taken its
-    /// place leaves them: the device comes back with that.
+    /// Whether this state ends persistent sessions. Revocation as superseded does not: the device resumes its
+    /// session with the new credential.
     pub fn ends_sessions(self, reason: Option<RevocationReason>) -> bool {
         match self {
             State::Inactive | State::Active | State::Suspended => false,
@@ -140,7 +140,7 @@ impl fmt::Display for RevocationReason {
 
 numbered!(RevocationReason, "revocation reason");
 
-/// A change of state that an administrator asks for.
+/// A state change requested by an administrator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Transition {
     /// Refuse until reactivated.
@@ -174,19 +174,19 @@ impl fmt::Display for Transition {
 pub struct IllegalTransition {
     /// The state that it has.
     pub from: State,
-    /// The state that was asked for; of a reactivation, active.
+    /// The requested state; active for a reactivation.
     pub to: State,
 }
 
-/// A state and what belongs to it. Only legal combinations exist: `before_suspension` is there exactly when the
-/// state is suspended, and is inactive or active; a `reason` is there when it is revoked, and stays when
+/// A state and what belongs to it. Only legal combinations exist: `before_suspension` is there exactly when
+/// the state is suspended, and is inactive or active; a `reason` is there when it is revoked, and stays when
 /// something revoked is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Status {
     /// The state.
     pub state: State,
-    /// What a reactivation goes back to.
+    /// The state that a reactivation restores.
     pub before_suspension: Option<State>,
     /// Why it was revoked.
     pub reason: Option<RevocationReason>,
@@ -203,7 +203,7 @@ impl Status {
     pub const SUSPENDED_UNUSED: Status =
         Status { state: State::Suspended, before_suspension: Some(State::Inactive), reason: None };
 
-    /// From its parts; `None` where they do not go together.
+    /// Builds a status from its parts. Returns `None` if the combination is illegal.
     pub fn from_parts(
         state: State,
         before_suspension: Option<State>,
@@ -245,7 +245,8 @@ impl Status {
         }
     }
 
-    /// The status of something revoked that is revoked again, for compromise. No other reason replaces the first.
+    /// The status of something revoked that is revoked again, for compromise. No other reason replaces the
+    /// first.
     #[must_use]
     pub fn escalate(self, transition: Transition) -> Option<Status> {
         use RevocationReason::{CaCompromise, KeyCompromise};
@@ -255,8 +256,8 @@ impl Status {
         is_raised.then_some(Status { reason: Some(reason), ..self })
     }
 
-    /// The status after a successful authentication, where that changes it. A report of use may arrive after
-    /// the suspension; it then changes what a reactivation goes back to.
+    /// The status after a successful authentication, if it changes. A usage report that arrives after a
+    /// suspension changes the state that a reactivation restores.
     #[must_use]
     pub fn used(self) -> Option<Status> {
         match (self.state, self.before_suspension) {

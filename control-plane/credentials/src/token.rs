@@ -1,4 +1,4 @@
-//! Tokens: whoever shows a device's token is that device.
+//! Bearer tokens for devices.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,14 +9,14 @@ use crate::ids::{Fingerprint, Millis, Revision, TokenId};
 use crate::names::{DeviceName, NameError, TenantName};
 use crate::state::Status;
 
-/// A token as devices show it. It is a secret: `Debug` does not print it, and there is no `Display`.
+/// The text of a device token. It is secret: `Debug` omits it, and there is no `Display`.
 ///
-/// Some clients say it as a level of a topic, so it holds nothing that means something there.
+/// Some clients send it as a topic level, so it cannot contain separators or wildcards.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenText(String);
 
 impl TokenText {
-    /// The fewest characters: a shorter one is guessed too soon.
+    /// The minimum length. Shorter tokens are too easy to guess.
     pub const LENGTH_MIN: usize = 6;
     /// The most characters.
     pub const LENGTH_MAX: usize = 128;
@@ -55,10 +55,10 @@ pub struct Token {
     /// Names it among the credentials: a hash of its text that the cluster's replicas alone can compute.
     #[n(0)]
     pub fingerprint: Fingerprint,
-    /// Where it lives.
+    /// The tenant.
     #[n(1)]
     pub tenant: TenantName,
-    /// Whose it is.
+    /// The owning device.
     #[n(2)]
     pub device: DeviceName,
     /// Valid until, inclusive; `None`: it does not expire.
@@ -82,7 +82,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// What people call it.
+    /// The token's public identifier.
     pub fn id(&self) -> TokenId {
         TokenId::of(&self.fingerprint)
     }

@@ -1,4 +1,4 @@
-//! The rows that a command changes, over those that were there: reads see the writes before them.
+//! A command's pending writes, layered over the stored rows. Reads see earlier writes.
 
 use minicbor::Encode;
 
@@ -10,7 +10,7 @@ use crate::names::{AuthorityName, TenantName};
 use crate::query::{self, Counts, TenantCounts};
 use revoq_rows::{Pending, ReadError, Reader, Rows, Write};
 
-/// One command under way. Dropped, it has changed nothing.
+/// A command in progress. Dropping it discards its writes.
 pub(crate) struct Transaction<'a> {
     reader: &'a dyn Reader,
     pending: Pending,
@@ -20,7 +20,7 @@ pub(crate) struct Transaction<'a> {
     pub(crate) entries: Vec<Draft>,
 }
 
-/// What an operation puts into an audit entry; the rest is the command's.
+/// The operation's part of an audit entry. The command supplies the rest.
 #[derive(Debug, Default)]
 pub(crate) struct Draft {
     pub(crate) subject: String,
@@ -65,8 +65,8 @@ impl<'a> Transaction<'a> {
         Ok(self.get(key)?.is_some())
     }
 
-    /// Whether an earlier command put a feature in use. Rows that depend on a feature are written only then, so that
-    /// replicas of different releases stay equal.
+    /// Whether an earlier command put a feature in use. Rows that depend on a feature are written only then,
+    /// so that replicas of different releases stay equal.
     pub(crate) fn uses(&self, feature: Feature) -> Result<bool, ReadError> {
         query::is_in_use(self, feature)
     }

@@ -1,12 +1,12 @@
 //! The view: a broker's read model of the credentials at a revision.
 //!
 //! A broker makes one [`from_snapshot`](View::from_snapshot), then feeds it each [`Event`] with
-//! [`apply`](View::apply), which names the principals whose verdict may have changed. Clones share their maps, so
-//! that a broker can publish a clone after each event and read it without a lock. There is no clock: `now` is an
-//! argument.
+//! [`apply`](View::apply), which names the principals whose verdict may have changed. Clones share their
+//! maps, so that a broker can publish a clone after each event and read it without a lock. There is no clock:
+//! `now` is an argument.
 //!
-//! The view holds what is denied, not what exists. A certificate that an authority of ours issued is good unless it
-//! is in the denied set; a registered leaf and a password were looked up by the broker before it asked here.
+//! The view holds denials, not all credentials. A certificate issued here is valid unless it is in the denied
+//! set. The broker node looks up registered leaves and passwords before it consults the view.
 
 use std::sync::Arc;
 
@@ -22,18 +22,19 @@ use crate::records::{Drained, SealedTicketKeys};
 use crate::settings::Settings;
 use crate::state::State;
 
-/// Whose verdict may have changed: these sessions are to be judged again, and cached look-ups of them are void.
+/// The principals whose verdict may have changed. Their sessions must be reevaluated and their cached lookups
+/// invalidated.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Affected {
-    /// Everybody's.
+    /// All principals.
     All,
-    /// That of a credential; after a password was set, look-ups of its username.
+    /// The principals with this credential, or the lookups of a username whose password was set.
     Credential(Fingerprint),
     /// Those of a tenant.
     Tenant(TenantName),
     /// Those of a tenant's certificates: an authority changed, or a serial number was revoked.
     Certificates(TenantName),
-    /// Whoever depends on a setting.
+    /// All principals, because a setting changed.
     Settings,
     /// Another node was removed.
     Node(NodeId),
@@ -69,17 +70,17 @@ pub struct View {
     peers: OrdMap<NodeId, Peer>,
     /// By the name of the broker nodes.
     drained: OrdMap<NodeName, Drained>,
-    /// Of tenants that have any.
+    /// Only for tenants that have policies or topic maps.
     policies: OrdMap<TenantName, Arc<Policies>>,
 }
 
 impl View {
-    /// Of an empty cluster: denies everything that has a tenant.
+    /// Creates the view of an empty cluster, which denies every principal.
     pub fn new() -> View {
         View::default()
     }
 
-    /// From all changes of a snapshot.
+    /// Builds a view from the changes of a snapshot.
     pub fn from_snapshot(revision: Revision, changes: impl Iterator<Item = Change>) -> View {
         let mut view = View { revision, ..View::default() };
         for change in changes {
@@ -88,18 +89,18 @@ impl View {
         view
     }
 
-    /// The revision at which it stands.
+    /// The current revision.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Nothing of concern happened up to this revision.
+    /// Advances to a revision that has no relevant changes.
     pub fn advance(&mut self, revision: Revision) {
         self.revision = self.revision.max(revision);
     }
 
-    /// Applies an event, and says which principals to sweep. An event that is older than the view is passed over;
-    /// one of the view's own revision is applied, as an event may come in parts.
+    /// Applies an event and returns the principals to sweep. An event older than the view is ignored. An
+    /// event at the view's revision is applied, because events may arrive in parts.
     pub fn apply(&mut self, event: &Event) -> Vec<Affected> {
         if event.revision < self.revision {
             return Vec::new();
@@ -108,7 +109,7 @@ impl View {
         event.changes.iter().filter_map(|change| self.change(change)).collect()
     }
 
-    /// Whom to sweep when the view was replaced by a snapshot: everybody.
+    /// The principals to sweep after a snapshot replaces the view: all of them.
     pub fn affected_by_snapshot(&self) -> Vec<Affected> {
         vec![Affected::All]
     }
@@ -155,7 +156,7 @@ impl View {
             Change::PeerGone(node) => nobody(self.peers.remove(node)),
             Change::Drained(drained) => nobody(self.drained.insert(drained.name.clone(), drained.clone())),
             Change::Undrained(name) => nobody(self.drained.remove(name)),
-            // An order, and no state.
+            // A one-time request that changes no state.
             Change::Rebalance(_) => None,
             Change::Policy(tenant, policy) => {
                 self.change_policies(tenant, |policies| policies.set(policy.clone()))
@@ -178,7 +179,7 @@ impl View {
         }
     }
 
-    /// Affects nobody's verdict: what a client may do is judged when it does something.
+    /// Affects no verdict, because policies are evaluated on each operation.
     fn change_policies(
         &mut self,
         tenant: &TenantName,
@@ -236,12 +237,12 @@ impl View {
         self.ticket_keys.as_ref()
     }
 
-    /// The broker nodes that can be reached, by number; the one whose view this is is among them.
+    /// The broker nodes in the mesh, including this one, ordered by id.
     pub fn peers(&self) -> impl Iterator<Item = &Peer> {
         self.peers.values()
     }
 
-    /// Whether an administrator wants the broker nodes of this name to serve nobody.
+    /// The drain request for broker nodes with this name, if any.
     pub fn drained(&self, name: &str) -> Option<&Drained> {
         self.drained.get(name)
     }
@@ -262,7 +263,7 @@ impl View {
     }
 }
 
-/// A change that concerns no principal, after which nothing asks for what was there before.
+/// Discards the previous value of a change that affects no principal.
 fn nobody<T>(_: T) -> Option<Affected> {
     None
 }

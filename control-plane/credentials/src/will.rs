@@ -1,7 +1,7 @@
 //! Authorization of wills.
 //!
-//! A will is a PUBLISH on behalf of a client that is gone, and is authorized when it fires. Broker nodes and the leader of the message
-//! log both do that: first [`check`], then the client's policies.
+//! A will is a PUBLISH on behalf of a client that is gone, and is authorized when it fires. Broker nodes and
+//! the leader of the message log both do that: first [`check`], then the client's policies.
 
 use revoq_mqtt::Topic;
 

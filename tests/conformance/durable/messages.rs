@@ -1,4 +1,4 @@
-//! Messages of a session: what waits for an absent client, and what comes again.
+//! Messages of a persistent session: queueing for an offline client, and redelivery.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +35,7 @@ async fn messages_for_an_absent_client(site: Site) -> Result<()> {
             publisher.publish(message_at(&topic, &n.to_string(), qos(n))).await?;
         }
         let mut raw = join(&site, &connect, true).await?;
-        // Those of one QoS are in order.
+        // Messages with the same QoS arrive in order.
         let mut due = [0, 1];
         for _ in 0..20 {
             let got = raw.delivery().await?;
@@ -64,7 +64,7 @@ async fn unacknowledged_messages_come_again(site: Site) -> Result<()> {
             publisher.publish(message_at(&topic, &n.to_string(), qos)).await?;
             sent.push(raw.delivery().await?);
         }
-        // One is acknowledged: the others come again, in their order, by their identifiers, as often as it takes.
+        // Acknowledge one. The others are resent on every reconnect, in order and with their identifiers.
         raw.acknowledge(&sent.remove(3)).await?;
         raw.quiet().await?;
         raw.drop_connection().await;
@@ -80,7 +80,7 @@ async fn unacknowledged_messages_come_again(site: Site) -> Result<()> {
                 }
             }
             let new = raw.delivery().await?;
-            // It may have been on its way already when the connection ended: then it comes with DUP the first time too.
+            // It may have been in flight when the connection ended, so DUP may be set the first time too.
             ensure!(new.payload == "new" && (new.dup || !last), raw.failed("then what waited"));
             raw.quiet().await?;
             raw.drop_connection().await;
@@ -103,7 +103,7 @@ async fn pubrel_comes_again(site: Site) -> Result<()> {
         raw.send_packet(&Packet::PubRec(Ack::new(id, ReasonCode::Success))).await?;
         raw.expect_packet(&pubrel).await?;
         raw.drop_connection().await;
-        // PUBLISH does not come any more.
+        // The PUBLISH is not resent.
         let mut raw = join(&site, &connect, true).await?;
         raw.expect_packet(&pubrel).await?;
         raw.quiet().await?;
@@ -130,7 +130,7 @@ async fn what_was_refused_does_not_come_again(site: Site) -> Result<()> {
     join(&site, &connect, true).await?.quiet().await
 }
 
-/// The broker is the receiver: it remembers what it has, also over a change of connection.
+/// As the receiver, the broker remembers QoS 2 packet identifiers across connections.
 async fn a_qos_2_message_from_a_client_is_once(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");

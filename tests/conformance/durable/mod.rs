@@ -1,4 +1,4 @@
-//! Sessions that outlive their connections: what is kept, what comes again, when they end, and their wills.
+//! Persistent sessions: stored state, redelivery, expiry and wills.
 
 pub(crate) mod messages;
 pub(crate) mod sessions;
@@ -10,17 +10,17 @@ use revoq_tests::raw::Raw;
 
 use crate::site::Site;
 
-/// Seconds; longer than any case.
+/// A session expiry interval in seconds, longer than any case.
 const LONG: u32 = 600;
 
-/// A client whose session is to last.
+/// Returns a CONNECT for a persistent session.
 fn lasting(site: &Site, version: Version) -> Connect {
     let mut connect = Connect { clean_start: false, ..site.connect(version) };
     connect.properties.session_expiry_s = version.is_v5().then_some(LONG);
     connect
 }
 
-/// Connects; the broker has the session, or has not.
+/// Connects and checks that Session Present equals `present`.
 async fn join(site: &Site, connect: &Connect, present: bool) -> Result<Raw> {
     let (raw, ack) = site.join(connect).await?;
     let right = ack.session_present == present && ack.reason == ReasonCode::Success;
@@ -28,7 +28,7 @@ async fn join(site: &Site, connect: &Connect, present: bool) -> Result<Raw> {
     Ok(raw)
 }
 
-/// A client with a session that has one subscription, and went away.
+/// Creates an offline session with one subscription. Returns the CONNECT that resumes it.
 async fn absent(site: &Site, version: Version, filter: &str) -> Result<Connect> {
     let connect = lasting(site, version);
     let mut raw = join(site, &connect, false).await?;
@@ -37,7 +37,7 @@ async fn absent(site: &Site, version: Version, filter: &str) -> Result<Connect> 
     Ok(connect)
 }
 
-/// A normal disconnection.
+/// Disconnects normally.
 async fn leave(mut raw: Raw) -> Result<()> {
     raw.send([0xE0, 0]).await?;
     raw.ended().await

@@ -1,4 +1,4 @@
-//! How long a session lasts, who has it, and what its subscriptions keep.
+//! Persistent sessions: lifetime, ownership and subscription options.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ async fn a_clean_start_discards_it(site: Site) -> Result<()> {
         publisher.publish(message_at(&topic, "not subscribed", QoS::AtLeastOnce)).await?;
         raw.quiet().await?;
         leave(raw).await?;
-        // Of 5.0 the new session lasts, of 3.1.1 it ended with the connection; nothing of the old one is in either.
+        // The new session persists in MQTT 5.0 but not in 3.1.1. Neither has any state of the old session.
         let mut raw = join(&site, &connect, version.is_v5()).await?;
         publisher.publish(message_at(&topic, "not subscribed", QoS::AtLeastOnce)).await?;
         raw.quiet().await?;
@@ -83,7 +83,7 @@ async fn a_session_without_expiry_is_not_kept(site: Site) -> Result<()> {
     Ok(())
 }
 
-/// CONNACK says where less is granted, as it may be of what never ends.
+/// If the broker grants a shorter interval, as it may for a session that never expires, CONNACK reports it.
 async fn the_expiry_that_was_asked_for(site: Site) -> Result<()> {
     for asked in [LONG, u32::MAX] {
         let mut connect = lasting(&site, V5);
@@ -103,7 +103,7 @@ async fn it_expires(site: Site) -> Result<()> {
     connect.properties.session_expiry_s = Some(1);
     let mut raw = join(&site, &connect, false).await?;
     raw.subscribe_at(&topic, QoS::AtLeastOnce).await?;
-    // Not while it is connected.
+    // The session does not expire while its client is connected.
     sleep(Duration::from_millis(2_500)).await;
     let mut publisher = site.client(V5).await?;
     publisher.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
@@ -178,7 +178,7 @@ async fn subscriptions_keep_their_terms(site: Site) -> Result<()> {
     let ids: Vec<_> = id.into_iter().collect();
     ensure!(got.qos == QoS::AtLeastOnce && got.retain, raw.failed("QoS 1 and RETAIN"));
     ensure!(got.properties.subscription_ids == ids, raw.failed("the subscription's identifier"));
-    // Also for what comes while the client is away.
+    // The options also apply to messages that are queued while the client is offline.
     raw.drop_connection().await;
     publisher.publish(message_at(&topic, "y", QoS::AtLeastOnce)).await?;
     let mut raw = join(&site, &connect, true).await?;

@@ -1,4 +1,4 @@
-//! The will of a session that outlives its connection.
+//! Wills of persistent sessions.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ async fn a_will_waits_for_its_delay(site: Site) -> Result<()> {
     let after = gone.elapsed();
     ensure!(after > Duration::from_millis(1_800), "the will came after {after:?}");
     ensure!(after < Duration::from_secs(10), "the will came only after {after:?}");
-    // The session is there still, and the will is not.
+    // The session still exists, but its will does not.
     let raw = join(&site, &Connect { will: None, ..connect }, true).await?;
     raw.drop_connection().await;
     watcher.quiet().await
@@ -51,7 +51,7 @@ async fn a_will_is_void_when_the_client_is_back(site: Site) -> Result<()> {
     let connect = with_will(lasting(&site, V5), &topic, 4)?;
     join(&site, &connect, false).await?.drop_connection().await;
     let first = join(&site, &connect, true).await?;
-    // By another connection as well, which takes the session over.
+    // A takeover by another connection also cancels the will.
     let mut second = join(&site, &connect, true).await?;
     first.disconnected(ReasonCode::SessionTakenOver).await?;
     sleep(Duration::from_millis(5_500)).await;

@@ -1,4 +1,5 @@
-//! The decoder: no panic, nothing beyond the frame, nothing larger than the frame, and what it reads it can write.
+//! Fuzzes the decoder. It must not panic, read past the frame, or produce more data than the frame holds, and
+//! every decoded packet must be encodable.
 
 use std::mem::discriminant;
 
@@ -7,13 +8,13 @@ use revoq_mqtt::{Packet, Peek, Version, decode, encode, peek};
 
 use super::input::{Input, Outcome};
 
-/// The first byte is the version, the second the limit of a packet, the rest a stream.
+/// The first byte selects the version and the second the packet size limit. The rest is the byte stream.
 pub(super) fn run(data: &[u8]) -> Outcome {
     let (mut input, mut outcome) = (Input::new(data), Outcome::default());
     let version = [Version::V31, Version::V311, Version::V5][usize::from(input.below(3).unwrap_or(0))];
     let limit = u32::from(input.byte().unwrap_or(0)) * 16;
     let mut stream = input.rest();
-    // A driver asks first. Without that nothing worse than an error may come of it.
+    // A driver calls `peek` first. Skipping that must cause nothing worse than an error.
     let whole = decode(Bytes::copy_from_slice(stream), version);
     outcome.note(whole.map(|packet| discriminant(&packet)).map_err(|error| error.fault.to_string()));
     loop {
@@ -55,7 +56,7 @@ fn read(frame: &[u8], version: Version, outcome: &mut Outcome) {
     assert_eq!(decode(out.freeze(), own), Ok(packet), "reads otherwise when it is written");
 }
 
-/// Slices lie in the frame, and lists are no longer than their bytes.
+/// Checks that slices lie within the frame, and that lists have no more items than the frame could encode.
 fn bounded(packet: &Packet, frame: &Bytes) {
     let range = frame.as_ptr_range();
     let within = |bytes: &[u8]| {
@@ -67,7 +68,7 @@ fn bounded(packet: &Packet, frame: &Bytes) {
         Packet::Publish(publish) => {
             within(publish.topic.as_bytes());
             within(&publish.payload);
-            // A copy, where other properties stand between them.
+            // Forwarded properties are copied if other properties are interleaved with them.
             assert!(publish.properties.forwarded.bytes().len() <= len);
             assert!(publish.properties.subscription_ids.len() * 2 <= len);
             assert!(publish.properties.forwarded.iter().count() * 2 <= len);

@@ -1,9 +1,9 @@
-//! Arbitrary bytes as a series of decisions, and what became of them.
+//! Reads arbitrary bytes as a series of decisions, and records the resulting events.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// What is left of an input.
+/// The unread part of an input.
 pub(super) struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -11,19 +11,19 @@ impl<'a> Input<'a> {
         Input(data)
     }
 
-    /// `None` at the end.
+    /// Reads a byte. Returns `None` at the end of the input.
     pub(super) fn byte(&mut self) -> Option<u8> {
         let (first, rest) = self.0.split_first()?;
         self.0 = rest;
         Some(*first)
     }
 
-    /// A number below `count`. `None` at the end.
+    /// Reads a number below `count`. Returns `None` at the end of the input.
     pub(super) fn below(&mut self, count: u8) -> Option<u8> {
         self.byte().map(|byte| byte % count)
     }
 
-    /// So many bytes as the next one says, or as are left.
+    /// Reads a length byte and that many bytes, or as many as remain.
     pub(super) fn bytes(&mut self) -> &'a [u8] {
         let len = usize::from(self.byte().unwrap_or(0)).min(self.0.len());
         let (taken, rest) = self.0.split_at(len);
@@ -36,7 +36,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// What an input led to: pairs of events, one after the other. An input with a pair that no other had is worth keeping.
+/// The pairs of consecutive events that an input produced. An input with a new pair is worth keeping.
 #[derive(Default)]
 pub(crate) struct Outcome {
     pairs: HashSet<u64>,
@@ -52,7 +52,7 @@ impl Outcome {
         self.last = event;
     }
 
-    /// Numbers that need not be the same in another build.
+    /// Returns hashes of the pairs, which are not stable across builds.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = u64> {
         self.pairs.iter().copied()
     }

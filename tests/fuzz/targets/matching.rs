@@ -1,4 +1,4 @@
-//! Table, shared groups and retained messages against the naive matcher.
+//! Compares the subscription table, shared groups and retained messages with a naive matcher.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use revoq_routing::{Draw, HashKeys, RETAINED_LEVELS_MAX, Retained, Shared, Strat
 
 use super::input::{Input, Outcome};
 
-/// As good as random: nobody attacks.
+/// Fixed keys suffice, because hash flooding is not a concern here.
 fn keys() -> HashKeys {
     HashKeys::from([1, 2, 3, 4])
 }
@@ -28,7 +28,8 @@ struct Side {
     outcome: Outcome,
 }
 
-/// The first byte is the strategy of shared subscriptions; then come actions. A filter is whatever parses as one.
+/// The first byte selects the shared subscription strategy, and the rest encodes actions. Any name that
+/// parses as a filter can be used as one.
 pub(super) fn run(data: &[u8]) -> Outcome {
     let mut input = Input::new(data);
     let strategy = Strategy::ALL[usize::from(input.below(6).unwrap_or(0))];
@@ -96,7 +97,7 @@ impl Side {
         assert_eq!(self.retained.get(topic), self.naive.retained.get(topic), "{topic}");
     }
 
-    /// Retained messages, page by page.
+    /// Reads retained messages page by page.
     fn read(&mut self, filter: &TopicFilter, page: usize) {
         let mut found: Vec<(Topic, u8)> = Vec::new();
         loop {
@@ -131,7 +132,7 @@ impl Side {
         self.outcome.note(("published", found.len().min(4), groups.min(4)));
     }
 
-    /// Targets below 5 take nothing.
+    /// Offers a message to the shared groups. Targets below 5 reject it.
     fn offer(&mut self, topic: &Topic, publisher: u8) -> usize {
         let draw = Draw { publisher: u64::from(publisher), random: u64::from(publisher) << 56 };
         let mut taken: BTreeSet<TopicFilter> = BTreeSet::new();
@@ -163,7 +164,8 @@ impl Side {
     }
 }
 
-/// Levels of a small alphabet, so that filters and topics meet, and of whatever the input says.
+/// Builds a name mostly from a small alphabet of levels, so that filters and topics often match. Some levels
+/// are arbitrary bytes from the input.
 fn name(input: &mut Input<'_>) -> Vec<u8> {
     let mut levels: Vec<&[u8]> = Vec::new();
     while let Some(byte) = input.byte() {
@@ -179,7 +181,7 @@ fn name(input: &mut Input<'_>) -> Vec<u8> {
             10 => input.bytes(),
             _ => break,
         });
-        // Three in four go on.
+        // Three of four byte values continue with another level.
         if byte >= 192 {
             break;
         }

@@ -1,4 +1,7 @@
-//! What is fuzzed: each target takes arbitrary bytes, panics where a promise is broken, and tells what the bytes led to. The same functions are driven by libFuzzer (`bin/`) and by the test `fuzz`.
+//! The fuzz targets.
+//!
+//! Each takes arbitrary bytes, panics if an invariant is violated, and returns the events that the input
+//! produced. Both libFuzzer (`bin/`) and the `fuzz` test run the same functions.
 
 mod decode;
 mod input;
@@ -9,21 +12,21 @@ mod wire;
 
 pub(crate) use input::Outcome;
 
-/// A target by its name, which is that of its corpus.
+/// A named fuzz target.
 pub(crate) struct Target {
-    /// As in `corpus/NAME`.
+    /// The name of the target and of its corpus, `corpus/NAME`.
     pub(crate) name: &'static str,
-    /// Does with an input what the target is about.
+    /// Runs the target on one input.
     pub(crate) run: fn(&[u8]) -> Outcome,
 }
 
-/// Bytes that nobody meant as packets.
+/// Decodes arbitrary bytes as packets.
 pub(crate) const DECODE: Target = Target { name: "decode", run: decode::run };
-/// Packets of every kind, written and read back.
+/// Encodes and decodes packets of every type.
 pub(crate) const ROUND_TRIP: Target = Target { name: "round_trip", run: round_trip::run };
-/// Subscriptions and topics, against the naive matcher.
+/// Compares topic matching with a naive matcher.
 pub(crate) const MATCHING: Target = Target { name: "matching", run: matching::run };
-/// Bytes that nobody meant as messages and sessions from another node.
+/// Decodes arbitrary bytes as messages and sessions from another node.
 pub(crate) const WIRE: Target = Target { name: "wire", run: wire::run };
-/// One session between a client and a driver that do what they like.
+/// Runs a session with an arbitrary client and an arbitrary driver.
 pub(crate) const SESSION: Target = Target { name: "session", run: session::run };

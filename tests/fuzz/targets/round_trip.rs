@@ -1,4 +1,4 @@
-//! `decode(encode(x)) == x`, for packets that the generator of the codec's property tests makes of the input.
+//! Checks `decode(encode(x)) == x` for packets from the generator of the codec's property tests.
 
 use std::mem::discriminant;
 
@@ -15,8 +15,8 @@ use super::input::{Input, Outcome};
 #[expect(dead_code, reason = "the codec's own tests use all of it")]
 mod generate;
 
-/// The first byte is the version, the rest is the seed of what the generator takes for randomness. The bytes themselves cannot
-/// be that: with some of them the generator does not come to an end.
+/// The first byte selects the version, and the rest seeds the generator's RNG. The bytes cannot be used as
+/// the random stream directly, because the generator does not terminate on some inputs.
 pub(super) fn run(data: &[u8]) -> Outcome {
     let (mut input, mut outcome) = (Input::new(data), Outcome::default());
     let version = [Version::V31, Version::V311, Version::V5][usize::from(input.below(3).unwrap_or(0))];

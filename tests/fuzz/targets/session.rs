@@ -1,5 +1,7 @@
-//! A session between a client that sends anything and a driver that answers when it likes: no panic, no hang, bounded
-//! buffers, one end, and nothing but whole packets to the client.
+//! Fuzzes a session with arbitrary client input and arbitrary driver timing.
+//!
+//! The session must not panic or hang, must bound its buffers, must close exactly once, and must write only
+//! complete packets.
 
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -16,11 +18,12 @@ use revoq_session::{
 
 use super::input::{Input, Outcome};
 
-/// Bytes of what is unsent that stop further messages.
+/// The high-water mark of unsent bytes, at which message delivery pauses.
 const WRITE_HIGH: usize = 512;
-/// Bytes of a packet from the client, and of the messages that are delivered to it.
+/// The maximum size of a packet from the client, and of the payloads that are delivered to it.
 const PACKET_MAX: u32 = 256;
-/// `CONNECT` of MQTT 5.0, 3.1.1 and 3.1, client id `a`, keep-alive 60; then with the authentication method `S`.
+/// `CONNECT` packets for MQTT 5.0, 3.1.1 and 3.1 with client identifier `a` and keep-alive 60, then one for
+/// MQTT 5.0 with the authentication method `S`.
 const CONNECTS: [&[u8]; 4] = [
     b"\x10\x0e\x00\x04MQTT\x05\x02\x00\x3c\x00\x00\x01a",
     b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01a",
@@ -32,14 +35,14 @@ struct Side {
     session: Session,
     now: Tick,
     input: BytesMut,
-    /// Known once the session tells that the client wants to connect.
+    /// Known once the session outputs the client's connect request.
     version: Option<Version>,
-    /// A CONNECT that the driver has not answered.
+    /// Whether a CONNECT awaits the driver's response.
     asked: bool,
     tokens: Vec<PublishToken>,
     subscribes: Vec<(StreamId, PacketId, usize)>,
     unsubscribes: Vec<(StreamId, PacketId, usize)>,
-    /// Data streams, and what came on them.
+    /// Data streams and their pending input.
     streams: Vec<(StreamId, BytesMut)>,
     closed: usize,
     outcome: Outcome,
@@ -145,7 +148,7 @@ impl Side {
                     let rest = self.session.close_stream(now, stream).freeze();
                     self.look(rest);
                 }
-                // As a driver that has answered what it was asked, all at once.
+                // Otherwise, the client reads its pending output.
                 _ => self.read(),
             },
             _ => {}
@@ -168,7 +171,7 @@ impl Side {
         self.session.handle_admission(self.now, Admission::Introduce { client_id: "generated".parse().ok() });
     }
 
-    /// As the first byte of the data says.
+    /// Responds to an authentication request according to the first byte of its data.
     fn authenticate(&mut self, request: &AuthenticationRequest) {
         let answer = match request.data.first() {
             Some(0..=99) => AuthenticationAnswer::Continue(Bytes::from_static(b"more")),
@@ -198,7 +201,8 @@ impl Side {
         self.session.handle_delivery(self.now, &delivery);
     }
 
-    /// The client reads everything: whole packets of its version.
+    /// Reads all output as the client, and checks that it consists of complete packets of the client's
+    /// version.
     fn read(&mut self) {
         let written = self.session.write_buffer().split().freeze();
         self.look(written);
@@ -221,7 +225,7 @@ impl Side {
         }
     }
 
-    /// The driver's loop of the contract.
+    /// Runs the driver loop that the session's contract requires.
     fn drain(&mut self) {
         for _ in 0..10_000 {
             self.session.handle_bytes(self.now, &mut self.input);

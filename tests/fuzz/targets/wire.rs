@@ -1,4 +1,5 @@
-//! The wire form between broker nodes: no panic, nothing larger than its bytes, and each value has one form only.
+//! Fuzzes the wire format between broker nodes. Decoding must not panic or produce more data than its input
+//! holds, and each value must have exactly one encoding.
 
 use std::mem::discriminant;
 
@@ -9,7 +10,7 @@ use super::input::{Input, Outcome};
 
 const EPOCH: Epoch = Epoch(1 << 40);
 
-/// The first byte says what the rest is taken for.
+/// The first byte selects the type to decode the rest as.
 pub(super) fn run(data: &[u8]) -> Outcome {
     let (mut input, mut outcome) = (Input::new(data), Outcome::default());
     let kind = input.below(4).unwrap_or(0);
@@ -67,11 +68,11 @@ fn session(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
         }
     }
     check_form(bytes, &rest, |out| session.encode(EPOCH, out));
-    // A broker node that gets it goes on with it.
+    // A broker node that receives the session resumes it.
     let state = revoq_session::SessionState::from(session.clone());
     assert_eq!(state.queued().0, session.queued.len());
     let mut again = KeptSession::from(state);
-    // The terms are the router's.
+    // The router holds the subscription terms, so they do not survive this round trip.
     for (filter, terms) in &mut again.subscriptions {
         *terms = session.subscriptions[filter];
     }
@@ -85,7 +86,7 @@ fn note(message: &Message, outcome: &mut Outcome) {
     outcome.note(properties.forwarded.iter().count());
 }
 
-/// What was decoded is encoded to the bytes that were taken.
+/// Checks that a decoded value encodes to exactly the bytes that were consumed.
 fn check_form(bytes: &Bytes, rest: &Bytes, encode: impl FnOnce(&mut BytesMut)) {
     let mut out = BytesMut::new();
     encode(&mut out);

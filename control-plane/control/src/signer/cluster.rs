@@ -1,8 +1,8 @@
-//! The cluster authority: who is a replica, a broker or an administrator.
+//! The cluster authority, which certifies replicas, broker nodes and administrators.
 //!
-//! Two certificates. The root is what everybody trusts; its key signs once, when the cluster is founded, and can
-//! then be taken away from the machine. The issuing authority below it signs nodes and administrators; its key
-//! is sealed and replicated.
+//! It has two certificates. The root is the trust anchor. Its key is used only when the cluster is
+//! bootstrapped, and can then be moved offline. The issuing authority below it signs the certificates of
+//! nodes and administrators. Its key is sealed and replicated.
 
 use revoq_credentials::{Cluster, Millis, NodeKind, Role};
 use revoq_proto::SERVER_NAME;
@@ -17,14 +17,14 @@ use crate::error::Error;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const ROOT_TTL_MS: u64 = 20 * 365 * DAY_MS;
-/// Ends before the root does.
+/// The issuing certificate expires before the root.
 const ISSUING_TTL_MS: u64 = ROOT_TTL_MS - DAY_MS;
 /// Nodes keep their certificate until they are removed.
 const NODE_TTL_MS: u64 = 10 * 365 * DAY_MS;
-/// Certificates of listeners; a broker asks for a new one at two thirds.
+/// The lifetime of listener certificates. A broker node renews its certificate after two thirds of it.
 const SERVER_TTL_MS: u64 = 90 * DAY_MS;
 
-/// The subject organization, from which a role is read.
+/// A role in the cluster, encoded as the organization in a certificate's subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClusterRole {
     Replica,
@@ -61,13 +61,13 @@ impl From<NodeKind> for ClusterRole {
     }
 }
 
-/// For whom a certificate of the cluster authority is.
+/// A request for a certificate from the cluster authority.
 pub(crate) struct NodeRequest<'a> {
     pub(crate) role: ClusterRole,
     pub(crate) name: &'a str,
     pub(crate) public_key: PublicKey,
     pub(crate) now: Millis,
-    /// `None`: as long as nodes have.
+    /// The lifetime, or `None` for the lifetime of node certificates.
     pub(crate) ttl_ms: Option<u64>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct ClusterAuthority {
 }
 
 impl ClusterAuthority {
-    /// From the replicated row.
+    /// Loads the authority from the cluster's replicated row.
     pub(crate) fn open(signer: FileSigner, cluster: &Cluster) -> Result<ClusterAuthority, Error> {
         let (issuing, sealed_key) = unpack(&cluster.sealed_authority_key)
             .ok_or_else(|| Error::corrupt("the cluster authority", "the issuing certificate is cut short"))?;
@@ -88,12 +88,12 @@ impl ClusterAuthority {
         Ok(ClusterAuthority { signer, root: cluster.authority_der.clone(), issuing, sealed_key })
     }
 
-    /// The root certificate, DER.
+    /// Returns the root certificate, in DER.
     pub(crate) fn root(&self) -> &[u8] {
         &self.root
     }
 
-    /// Leaf first, then the issuing authority.
+    /// Issues a certificate. Returns the leaf, followed by the issuing authority's certificate.
     pub(crate) fn issue(&self, request: NodeRequest<'_>) -> Result<Vec<Vec<u8>>, Error> {
         let (usage, names) = match request.role {
             ClusterRole::Replica => (Usage::Both, vec![San::Dns(SERVER_NAME.to_owned())]),
@@ -114,7 +114,7 @@ impl ClusterAuthority {
         })
     }
 
-    /// For a broker's listeners: it authenticates nobody towards the control plane.
+    /// Issues a certificate for a broker node's listeners. It cannot authenticate to the control plane.
     pub(crate) fn issue_server(
         &self,
         name: &str,
@@ -140,13 +140,13 @@ impl ClusterAuthority {
     }
 }
 
-/// A founded cluster: its replicated row, and the root key for the operator to take away (PKCS#8).
+/// A bootstrapped cluster: its replicated row, and the root key (PKCS#8) for the operator to store offline.
 pub(crate) struct Founded {
     pub(crate) cluster: Cluster,
     pub(crate) root_key: Zeroizing<Vec<u8>>,
 }
 
-/// Makes root and issuing authority.
+/// Creates the root and the issuing authority.
 pub(crate) fn new_cluster_authority(signer: &FileSigner, name: &str, now: Millis) -> Result<Founded, Error> {
     let profile = |common_name: String, ttl, path_length| AuthorityProfile {
         common_name,
@@ -172,7 +172,7 @@ fn end_of(certificate: &[u8]) -> Result<Millis, Error> {
     Ok(parsed.map_err(|error| Error::corrupt("the cluster authority", error))?.not_after)
 }
 
-/// The issuing certificate travels in front of its sealed key: length, certificate, key.
+/// Stores the issuing certificate together with its sealed key: certificate length, certificate, key.
 fn pack(certificate: &[u8], sealed_key: &[u8]) -> Vec<u8> {
     let length = u32::try_from(certificate.len()).expect("a certificate made here is about 500 bytes");
     [&length.to_be_bytes(), certificate, sealed_key].concat()

@@ -1,4 +1,4 @@
-//! Certificate signing requests (PKCS#10, RFC 2986): parsed strictly, and proven by their signature.
+//! Strict parsing and signature verification of certificate signing requests (PKCS#10, RFC 2986).
 
 use revoq_credentials::x509::value_text;
 use revoq_proto::pem;
@@ -9,15 +9,17 @@ use x509_parser::prelude::FromDer;
 use super::{NAMES_MAX, PublicKey, San};
 use crate::error::Error;
 
-/// Length of a request in bytes, PEM included.
+/// The maximum size of a request in bytes, including any PEM encoding.
 pub(crate) const CSR_BYTES_MAX: usize = 16 * 1_024;
 
 const FIELD: &str = "csr";
 const OPENSSL: &str = "make one with `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256`";
-/// Signed with SHA-1: PKCS#1 v1.5 under its two names, and ECDSA.
+/// Signature algorithms that use SHA-1: the two OIDs of PKCS#1 v1.5, and ECDSA.
 const OIDS_SHA1: [&str; 3] = ["1.2.840.113549.1.1.5", "1.3.14.3.2.29", "1.2.840.10045.4.1"];
 
-/// What a CSR says, once its signature is checked. Names that cannot be issued matter only to whoever uses them.
+/// The contents of a CSR whose signature was verified.
+///
+/// Names that cannot be issued are an error only if the caller uses them.
 #[derive(Debug)]
 pub(crate) struct Csr {
     pub(crate) public_key: PublicKey,
@@ -26,7 +28,7 @@ pub(crate) struct Csr {
 }
 
 impl Csr {
-    /// Takes DER or PEM.
+    /// Parses and verifies a request in DER or PEM.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Csr, Error> {
         if bytes.is_empty() {
             return Err(Error::invalid(FIELD, "", format!("a request in DER or PEM is needed: {OPENSSL}")));
@@ -50,7 +52,7 @@ impl Csr {
 
     fn read(csr: &X509CertificationRequest<'_>) -> Result<Csr, Error> {
         let info = &csr.certification_request_info;
-        // Before the signature: the verifier would call a weak key's signature wrong.
+        // Check the key first, because the verifier would report a weak key as a bad signature.
         let public_key = PublicKey::accept(FIELD, &info.subject_pki)?;
         let algorithm = csr.signature_algorithm.algorithm.to_id_string();
         if OIDS_SHA1.contains(&algorithm.as_str()) {
@@ -71,7 +73,7 @@ fn names(csr: &X509CertificationRequest<'_>) -> Result<Vec<San>, Error> {
     let mut names = Vec::new();
     let Some(extensions) = csr.requested_extensions() else { return Ok(names) };
     for extension in extensions {
-        // Usages and constraints are ours to decide; what is asked for there is not taken over.
+        // Requested key usages and constraints are ignored, because the profile determines them.
         let ParsedExtension::SubjectAlternativeName(san) = extension else { continue };
         for name in &san.general_names {
             names.push(San::requested(FIELD, name)?);

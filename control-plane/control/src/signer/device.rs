@@ -1,4 +1,4 @@
-//! Certificates of devices: which authority signs, and what goes in.
+//! Device certificates: selects the issuing authority and determines the contents.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use super::{
 };
 use crate::error::Error;
 
-/// What a device's certificate is to be.
+/// A request for a device certificate.
 pub(crate) struct DeviceRequest {
     pub(crate) tenant: TenantName,
     pub(crate) device: DeviceName,
-    /// `None`: the tenant's only one.
+    /// `None` selects the tenant's only authority that can sign.
     pub(crate) authority: Option<AuthorityName>,
-    /// `None`: the device's name.
+    /// Defaults to the device name.
     pub(crate) common_name: Option<String>,
-    /// 0: a year, or what the authority has left.
+    /// The lifetime. 0 means one year, or the authority's remaining lifetime if that is shorter.
     pub(crate) ttl_ms: u64,
     pub(crate) names: Vec<San>,
     pub(crate) public_key: PublicKey,
@@ -32,18 +32,20 @@ pub(crate) struct DeviceRequest {
 /// A signed certificate, not yet added to the cluster.
 pub(crate) struct SignedCertificate {
     pub(crate) certificate: NewCertificate,
-    /// DER, leaf first, root last.
+    /// The chain in DER, from leaf to root.
     pub(crate) chain: Vec<Vec<u8>>,
-    /// Earlier than asked for.
+    /// Whether the lifetime was shortened to expire with the authority.
     pub(crate) ends_with_authority: bool,
 }
 
 const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
-/// A certificate that would outlive its authority by no more than this, or than a hundredth of its own time, ends with it: the
-/// authority was made for as long, a moment before.
+/// How far a requested lifetime may exceed the authority's and be shortened instead of rejected.
+///
+/// The tolerance is this or 1% of the requested lifetime, whichever is greater. It covers an authority that
+/// was created moments earlier with the same lifetime.
 const OVERHANG_MS: u64 = 5 * 60 * 1_000;
 
-/// Signs what is asked for.
+/// Signs a device certificate.
 pub(crate) fn sign(
     reader: &dyn Reader,
     signer: &dyn Signer,
@@ -74,7 +76,7 @@ pub(crate) fn sign(
     Ok(SignedCertificate { certificate, chain, ends_with_authority })
 }
 
-/// Refuses a certificate that is registered as it is where no device can connect with its key.
+/// Rejects the registration of a certificate whose key no device can authenticate with.
 pub(crate) fn expect_key_taken(der: &[u8]) -> Result<(), Error> {
     let parsed = parse(der)?;
     if parsed.key.can_authenticate() {
@@ -84,7 +86,7 @@ pub(crate) fn expect_key_taken(der: &[u8]) -> Result<(), Error> {
     Err(Error::invalid("certificate", parsed.key, remedy))
 }
 
-/// The row of a certificate, signed here or registered as it is (without an authority).
+/// Builds the row for a certificate that was issued here, or registered without an authority.
 pub(crate) fn describe(
     tenant: TenantName,
     device: DeviceName,
@@ -110,7 +112,7 @@ pub(crate) fn describe(
     })
 }
 
-/// Reads a certificate strictly.
+/// Parses a certificate strictly.
 pub(crate) fn parse(der: &[u8]) -> Result<Parsed, Error> {
     x509::parse(der).map_err(|error| {
         let found = match &error {
@@ -121,13 +123,13 @@ pub(crate) fn parse(der: &[u8]) -> Result<Parsed, Error> {
     })
 }
 
-/// Whether a tenant is there and has nobody who signs, be it suspended.
+/// Returns `true` if the tenant exists and has no authority with a signing key, not even a suspended one.
 pub(crate) fn has_no_authority(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, Error> {
     let is_there = query::tenant(reader, tenant)?.is_some();
     Ok(is_there && query::list_authorities(reader, tenant)?.iter().all(|one| one.sealed_key.is_none()))
 }
 
-/// The authority that is named, or the only one of the tenant that can sign now.
+/// Returns the named authority or, without a name, the tenant's only active authority with a signing key.
 fn authority(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -161,7 +163,8 @@ fn authority(
     }
 }
 
-/// A device's name may be longer than a common name; then the tenant stands for a subject that is not empty.
+/// Builds the subject. A device name may be too long for a common name. In that case the tenant is used as
+/// the organization, so that the subject is not empty.
 fn subject(request: &DeviceRequest) -> Subject {
     let device = request.device.to_string();
     let device = (device.chars().count() <= SUBJECT_CHARACTERS_MAX).then_some(device);
@@ -170,7 +173,7 @@ fn subject(request: &DeviceRequest) -> Subject {
     Subject { organization, common_name }
 }
 
-/// The identity, and the names asked for, each once.
+/// Returns the device's identity URI followed by the requested names, without duplicates.
 fn names(request: &DeviceRequest) -> Result<Vec<San>, Error> {
     if request.names.len() > NAMES_MAX {
         let found = format!("{} names", request.names.len());
@@ -186,7 +189,7 @@ fn names(request: &DeviceRequest) -> Result<Vec<San>, Error> {
     Ok(names)
 }
 
-/// When a certificate ends, and whether that is earlier than asked for.
+/// Returns the certificate's expiry time, and whether it is earlier than requested.
 fn not_after(authority: &Authority, ttl_ms: u64, now: Millis) -> Result<(Millis, bool), Error> {
     let left = authority.not_after.0.saturating_sub(now.0);
     if left < 1_000 {
@@ -195,7 +198,7 @@ fn not_after(authority: &Authority, ttl_ms: u64, now: Millis) -> Result<(Millis,
             authority.tenant, authority.name, authority.not_after
         )));
     }
-    // Whoever does not say how long takes what there is.
+    // The default lifetime is always shortened to fit, never rejected.
     let (wanted, overhang_max) = match ttl_ms {
         0 => (YEAR_MS, YEAR_MS),
         asked => (asked, OVERHANG_MS.max(asked / 100)),
@@ -212,7 +215,7 @@ fn not_after(authority: &Authority, ttl_ms: u64, now: Millis) -> Result<(Millis,
     Ok((seconds(now.plus(wanted.min(left))), wanted > left))
 }
 
-/// As many whole days, or else hours, minutes or seconds, as fit into this time.
+/// Rounds down to the largest unit that fits: days, hours, minutes or seconds.
 fn in_whole_units(ms: u64) -> Duration {
     const UNITS: [u64; 4] = [86_400_000, 3_600_000, 60_000, 1_000];
     let unit = UNITS.into_iter().find(|unit| ms >= *unit).unwrap_or(1);
@@ -250,7 +253,7 @@ mod tests {
         Ok((ends.0.0 - NOW.0, ends.1))
     }
 
-    /// Of what is signed for a device of this name.
+    /// Signs and parses a certificate for `device`.
     fn signed(device: &str) -> Result<Parsed, Error> {
         let signer = FileSigner::new(Arc::new(KeyEncryptionKey::generate()?));
         let (not_before, not_after) = (not_before(NOW), NOW.plus(DAY_MS));

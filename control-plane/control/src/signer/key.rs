@@ -1,4 +1,4 @@
-//! Keys: which are accepted, and making new ones.
+//! Public key validation and key generation.
 
 use aws_lc_rs::rand;
 use rcgen::{
@@ -13,7 +13,7 @@ use zeroize::{Zeroize, Zeroizing};
 use super::signing;
 use crate::error::Error;
 
-/// RSA moduli, in bits.
+/// The accepted range of RSA modulus sizes, in bits.
 const RSA_BITS_MIN: usize = 2_048;
 const RSA_BITS_MAX: usize = 8_192;
 
@@ -22,7 +22,7 @@ const OID_P384: &str = "1.3.132.0.34";
 const OID_ED25519: &str = "1.3.101.112";
 const KEYS_ACCEPTED: &str = "use RSA of 2048 to 8192 bits, P-256, P-384 or Ed25519";
 
-/// A public key that we put into certificates.
+/// A public key that is acceptable for issued certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PublicKey {
     algorithm: &'static SignatureAlgorithm,
@@ -30,7 +30,7 @@ pub(crate) struct PublicKey {
 }
 
 impl PublicKey {
-    /// Takes keys of accepted kinds and strengths; `field` names the input in the refusal.
+    /// Accepts a key of a supported type and strength. `field` names the input in the error.
     pub(crate) fn accept(field: &'static str, spki: &SubjectPublicKeyInfo<'_>) -> Result<PublicKey, Error> {
         let algorithm = algorithm(field, spki)?;
         Ok(PublicKey { algorithm, bits: spki.subject_public_key.data.to_vec() })
@@ -75,14 +75,14 @@ fn algorithm(
     }
 }
 
-/// The length of the modulus without leading zero bits.
+/// Returns the length of the modulus in bits, without leading zeros.
 fn rsa_bits(modulus: &[u8]) -> usize {
     let zeros = modulus.iter().take_while(|&&byte| byte == 0).count();
     let significant = &modulus[zeros..];
     significant.first().map_or(0, |first| significant.len() * 8 - first.leading_zeros() as usize)
 }
 
-/// A P-256 key pair, wiped when it is dropped.
+/// A P-256 key pair that is zeroized on drop.
 pub(crate) struct GeneratedKey {
     pair: KeyPair,
 }
@@ -92,7 +92,7 @@ impl GeneratedKey {
         Ok(GeneratedKey { pair: KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(signing)? })
     }
 
-    /// One that was made here before, PKCS#8.
+    /// Loads a previously generated key from PKCS#8.
     pub(super) fn from_pkcs8(der: &[u8]) -> Result<GeneratedKey, Error> {
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&der.into(), &PKCS_ECDSA_P256_SHA256);
         Ok(GeneratedKey { pair: pair.map_err(signing)? })
@@ -102,7 +102,7 @@ impl GeneratedKey {
         PublicKey { algorithm: self.pair.algorithm(), bits: self.pair.der_bytes().to_vec() }
     }
 
-    /// PKCS#8, DER.
+    /// Returns the private key as PKCS#8 DER.
     pub(crate) fn private(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new(self.pair.serialized_der().to_vec())
     }
@@ -111,7 +111,7 @@ impl GeneratedKey {
         &self.pair
     }
 
-    /// As the key of an authority.
+    /// Returns an issuer that signs with this key as the authority of `certificate`.
     pub(super) fn issuer(&self, certificate: &[u8]) -> Result<Issuer<'static, &KeyPair>, Error> {
         Issuer::from_ca_cert_der(&certificate.into(), &self.pair).map_err(signing)
     }

@@ -1,4 +1,4 @@
-//! The last look at a certificate before it leaves: parsed anew, and compared with what was asked for.
+//! The final check of a signed certificate: parses it again and compares it with its profile.
 
 use std::collections::BTreeSet;
 

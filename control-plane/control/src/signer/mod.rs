@@ -1,7 +1,7 @@
-//! Issuing: the keys of authorities and what they sign.
+//! Certificate issuance and the keys of authorities.
 //!
-//! Keys of authorities exist in the clear only inside a [`Signer`], for the time of one signature. Everything
-//! that leaves is parsed again and compared with what was asked for ([`lint`]).
+//! An authority's key exists in plaintext only inside a [`Signer`], for the duration of one signature. Every
+//! leaf certificate is parsed again and compared with its profile before it is returned ([`lint`]).
 
 mod cluster;
 mod csr;
@@ -26,37 +26,37 @@ pub(crate) use profile::{
 };
 pub(crate) use san::{NAMES_MAX, San};
 
-/// An authority's certificate and its key, sealed: what the cluster stores of it.
+/// An authority's certificate and sealed key, as the cluster stores them.
 pub(crate) struct SealedAuthority {
-    /// DER.
+    /// The certificate in DER.
     pub(crate) certificate: Vec<u8>,
-    /// PKCS#8, sealed.
+    /// The sealed PKCS#8 key.
     pub(crate) sealed_key: Vec<u8>,
 }
 
-/// Which authority signs.
+/// The authority that signs a certificate.
 #[derive(Clone, Copy)]
 pub(crate) struct Issuing<'a> {
-    /// DER.
+    /// The certificate in DER.
     pub(crate) certificate: &'a [u8],
-    /// As the same signer made it.
+    /// The sealed key, as created by the same signer.
     pub(crate) sealed_key: &'a [u8],
 }
 
 /// Holds the keys of authorities and signs with them.
 pub(crate) trait Signer: Send + Sync + 'static {
-    /// Makes a key and an authority: self-signed, or below `parent`.
+    /// Generates a key and a CA certificate, which is signed by `parent` or else self-signed.
     fn new_authority(
         &self,
         profile: &AuthorityProfile,
         parent: Option<&Issuer<'_, &KeyPair>>,
     ) -> Result<SealedAuthority, Error>;
 
-    /// Signs a leaf. The answer is DER that passed the [`lint`].
+    /// Signs a leaf certificate and returns its DER, which has passed the [`lint`].
     fn sign(&self, issuing: Issuing<'_>, leaf: &LeafProfile) -> Result<Vec<u8>, Error>;
 }
 
-/// Keys in the replicated state, sealed with the cluster's key-encryption key.
+/// A signer whose keys are in the replicated state, sealed with the cluster's key-encryption key.
 #[derive(Clone)]
 pub(crate) struct FileSigner {
     seal: Arc<dyn Seal>,

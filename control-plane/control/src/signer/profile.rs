@@ -1,4 +1,4 @@
-//! What goes into the certificates that we make.
+//! Profiles of the certificates that the control plane issues.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -10,29 +10,29 @@ use time::OffsetDateTime;
 use super::{PublicKey, San, random_serial};
 use crate::error::Error;
 
-/// X.520: the upper bound of a common name and an organization, in characters.
+/// The maximum length of a common name or organization, in characters (X.520).
 pub(crate) const SUBJECT_CHARACTERS_MAX: usize = 64;
 
-/// Certificates begin this long before they are made, for devices whose clock is behind.
+/// How far certificates are backdated, to allow for devices whose clock is behind.
 pub(crate) const BACKDATED_MS: u64 = 5 * 60 * 1_000;
 
-/// The moment a certificate made at `now` begins to be valid, in whole seconds.
+/// Returns the start of validity for a certificate issued at `now`, in whole seconds.
 pub(crate) fn not_before(now: Millis) -> Millis {
     seconds(Millis(now.0.saturating_sub(BACKDATED_MS)))
 }
 
-/// X.509 counts in whole seconds.
+/// Rounds down to whole seconds, the resolution of X.509 times.
 pub(crate) fn seconds(time: Millis) -> Millis {
     Millis(time.0 / 1_000 * 1_000)
 }
 
-/// An authority.
+/// The profile of a CA certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct AuthorityProfile {
     pub(crate) common_name: String,
     pub(crate) not_before: Millis,
     pub(crate) not_after: Millis,
-    /// How many authorities may stand below it.
+    /// The path length constraint: the maximum number of intermediate authorities below this one.
     pub(crate) path_length: u8,
 }
 
@@ -51,12 +51,12 @@ impl AuthorityProfile {
     }
 }
 
-/// What a leaf may be used for.
+/// The extended key usage of a leaf certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
     Client,
     Server,
-    /// Replicas: they call each other.
+    /// For replicas, which are both clients and servers of each other.
     Both,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Subject {
     pub(crate) common_name: Option<String>,
 }
 
-/// An end-entity certificate.
+/// The profile of an end-entity certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct LeafProfile {
     pub(crate) serial: [u8; 16],
@@ -103,7 +103,7 @@ impl LeafProfile {
         params.subject_alt_names = self.names.iter().map(San::to_rcgen).collect::<Result<_, _>>()?;
         params.not_before = date(self.not_before)?;
         params.not_after = date(self.not_after)?;
-        // Says CA:FALSE, and adds the subject key identifier.
+        // Sets CA:FALSE and adds the subject key identifier.
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         if self.usage.is_client() {

@@ -8,16 +8,16 @@ use x509_parser::extensions::GeneralName;
 
 use crate::error::Error;
 
-/// Names in one certificate, the device's own not counted.
+/// The maximum number of names in a certificate, not counting the device's identity URI.
 pub(crate) const NAMES_MAX: usize = 64;
-/// Length of one name in bytes.
+/// The maximum length of a name in bytes.
 const NAME_BYTES_MAX: usize = 255;
-/// Our own identities: nobody asks for one by name.
+/// The prefix of identity URIs, which cannot be requested.
 const RESERVED_URI: &str = "urn:revoq:";
 
 const FORMS: &str = "expected DNS:name, IP:address, URI:uri or email:mailbox";
 
-/// One name.
+/// A subject alternative name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum San {
     Dns(String),
@@ -27,7 +27,7 @@ pub(crate) enum San {
 }
 
 impl San {
-    /// `DNS:…`, `IP:…`, `URI:…` or `email:…`, as openssl writes them.
+    /// Parses OpenSSL's notation: `DNS:…`, `IP:…`, `URI:…` or `email:…`.
     pub(crate) fn parse(field: &'static str, text: &str) -> Result<San, Error> {
         let wrong = |remedy: &str| Error::invalid(field, text, remedy);
         let (kind, name) = text.split_once(':').ok_or_else(|| wrong(FORMS))?;
@@ -42,14 +42,14 @@ impl San {
         Ok(san)
     }
 
-    /// A host as a broker names itself: an address or a DNS name.
+    /// Parses a broker node's host name, which is an IP address or a DNS name.
     pub(crate) fn host(field: &'static str, text: &str) -> Result<San, Error> {
         let san = text.parse().map_or_else(|_| San::Dns(text.to_owned()), San::Ip);
         san.check(field)?;
         Ok(san)
     }
 
-    /// What a CSR asks for. Names of other kinds are refused: they would be lost without a word.
+    /// Validates a name from a CSR. Unsupported types are rejected rather than silently dropped.
     pub(crate) fn requested(field: &'static str, name: &GeneralName<'_>) -> Result<San, Error> {
         let san = San::present(name).ok_or_else(|| {
             let found = match name {
@@ -63,7 +63,7 @@ impl San {
         Ok(san)
     }
 
-    /// The name as it stands in a certificate; `None` for a kind that we do not issue.
+    /// Converts a name from a certificate without validating it. Returns `None` for an unsupported type.
     pub(crate) fn present(name: &GeneralName<'_>) -> Option<San> {
         Some(match name {
             GeneralName::DNSName(name) => San::Dns((*name).to_owned()),

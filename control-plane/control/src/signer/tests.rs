@@ -54,7 +54,7 @@ fn leaf(public_key: PublicKey) -> Result<LeafProfile, Error> {
     })
 }
 
-/// As a client's certificate, by webpki.
+/// Verifies `der` as a client certificate with webpki.
 fn verify(der: &[u8], chain: &[Vec<u8>], root: &[u8], now: Millis) -> Result<(), webpki::Error> {
     let (der, root) = (CertificateDer::from(der), CertificateDer::from(root));
     let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
@@ -131,7 +131,7 @@ fn the_lint_finds_every_difference() -> Result<(), Box<dyn std::error::Error>> {
         let error = lint::check(&der, &asked, &authority.certificate).expect_err(what).to_string();
         assert!(error.ends_with(what), "{error}");
     }
-    // The same name, another key.
+    // An authority with the same name but a different key.
     let impostor = self::authority(&signer)?;
     assert!(lint::check(&der, &good, &impostor.certificate).is_err());
     let long = LeafProfile { not_after: NOW.plus(11 * DAY_MS), ..good };
@@ -224,7 +224,7 @@ fn bad_requests_are_refused() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// As Windows makes them: names in older string types, and a name of the user's that only Windows knows.
+/// A request as Windows creates them, with a legacy string type and a user principal name.
 #[test]
 fn what_a_request_asks_for_in_vain_matters_only_where_it_is_used() -> Result<(), Box<dyn std::error::Error>> {
     let mut params = CertificateParams::default();
@@ -238,7 +238,7 @@ fn what_a_request_asks_for_in_vain_matters_only_where_it_is_used() -> Result<(),
     Ok(())
 }
 
-/// `openssl req -new -newkey rsa:1024`: no library here makes such a key any more.
+/// The fixture is from `openssl req -new -newkey rsa:1024`, because our libraries cannot generate such a key.
 #[test]
 fn rsa_1024_is_refused_by_name() {
     let weak = include_str!("rsa1024.csr.pem");
@@ -248,7 +248,7 @@ fn rsa_1024_is_refused_by_name() {
     assert!(refusal(sha1.as_bytes()).contains("SHA-1"));
 }
 
-/// Public keys of every kind that the library's handshake verifies signatures of.
+/// Returns a public key of every type whose signatures the TLS library can verify in a handshake.
 fn usable_keys() -> Result<Vec<Vec<u8>>, Box<dyn std::error::Error>> {
     let kinds = [
         &rcgen::PKCS_ECDSA_P256_SHA256,

@@ -102,7 +102,7 @@ fn delete(transaction: &mut Transaction<'_>, administrator: &Administrator) -> R
     Ok(Done::one())
 }
 
-/// Whether it may do everything in the cluster, the command line included.
+/// Whether an administrator has full access to the cluster, including from the command line.
 fn administers(administrator: &Administrator) -> bool {
     administrator.role == Role::Administrator
         && administrator.tenant.is_none()

@@ -50,7 +50,7 @@ fn entry(transaction: &Transaction<'_>, command: &Command, draft: &Draft, head: 
     entry
 }
 
-/// The longest beginning of whole characters that fits.
+/// Truncates text to at most `bytes_max` bytes, at a character boundary.
 fn cut(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].to_owned()
 }

@@ -1,4 +1,4 @@
-//! Adding certificates, and the rows that a change of one's state writes.
+//! Adds certificates and writes their state changes.
 
 use crate::command::NewCertificate;
 use crate::event::Change;
@@ -104,7 +104,7 @@ fn registration(
     Ok(registration)
 }
 
-/// Tells broker nodes and the audit log of a new certificate.
+/// Announces a new certificate to broker nodes and in the audit log.
 fn announce(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -126,7 +126,7 @@ fn announce(
     Ok(Done { certificate: Some(*id), ..Done::one() })
 }
 
-/// Where a certificate is the first that its device has.
+/// Creates the device for its first certificate.
 fn add_device(transaction: &mut Transaction<'_>, new: &NewCertificate) -> Result<Device, ReadError> {
     let (labels, made_by) = match &new.taken {
         Some(Taken { labels, .. }) => (labels, new.authority.as_ref()),
@@ -163,7 +163,7 @@ fn check_validity(transaction: &Transaction<'_>, new: &NewCertificate) -> Result
     Ok(())
 }
 
-/// The tenant is there, and the authority may issue.
+/// Checks that the tenant exists and that the authority may issue.
 fn check_owners(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<(), Error> {
     tenants::expect_usable(transaction, &new.tenant)?;
     let Some(name) = &new.authority else { return Ok(()) };
@@ -199,7 +199,7 @@ fn check_unique(transaction: &Transaction<'_>, new: &NewCertificate) -> Result<(
         };
         return Err(Refusal::exists("certificate with fingerprint", &new.fingerprint, remedy).into());
     }
-    // Others may number their certificates as they like.
+    // External issuers may reuse serial numbers.
     if new.authority.is_some() && new.registration.is_none() {
         let issuer = Issuer::Der(new.issuer.clone());
         let twins = query::certificates_by_serial(transaction, &issuer, &new.serial)?;
@@ -221,7 +221,7 @@ fn check_device(device: &Device) -> Result<(), Refusal> {
     )
 }
 
-/// Refuses a device that no credential can be added to any more.
+/// Refuses to add a credential to a revoked device.
 pub(super) fn check_not_revoked(device: &Device) -> Result<(), Refusal> {
     if device.status.state == State::Revoked {
         return Err(Refusal::precondition(
@@ -255,7 +255,7 @@ fn row(transaction: &Transaction<'_>, new: &NewCertificate, status: Status) -> C
     }
 }
 
-/// Writes a new certificate with everything that finds it.
+/// Writes a new certificate and its index entries.
 fn link(transaction: &mut Transaction<'_>, certificate: &Certificate, der: &[u8]) -> Result<(), ReadError> {
     transaction.put(keys::certificate(&certificate.id), certificate);
     transaction.put_bytes(keys::certificate_der(&certificate.id), der.to_vec());
@@ -291,7 +291,7 @@ pub(super) fn authority_key(certificate: &Certificate, authority: Option<&Author
     keys::with_id(keys::issued(keys::of_authority(tenant, authority), *issued), id)
 }
 
-/// Changes every count of certificates that are not deleted, the device's own aside.
+/// Updates all counts of non-deleted certificates, except the device's.
 fn count(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -306,7 +306,7 @@ fn count(
     }
 }
 
-/// Gives a certificate another status. `device` is that of its device.
+/// Sets a certificate's status. `device` is the status of its device.
 pub(super) fn set_status(
     transaction: &mut Transaction<'_>,
     mut certificate: Certificate,
@@ -352,7 +352,7 @@ pub(super) fn adopt(
     transaction.put(keys::certificate(&certificate.id), certificate);
 }
 
-/// What an authority issued stays, so that it can be shown why it is denied; a registered leaf is only kept out.
+/// A certificate that an authority issued is kept to explain its denial; a registered leaf is only denied.
 fn unlink(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
     for key in live_keys(certificate) {
         transaction.delete(key);

@@ -9,7 +9,7 @@ use crate::transaction::Transaction;
 use crate::x509::key_id;
 use revoq_rows::ReadError;
 
-/// Whether a status says that the private key is in the wrong hands.
+/// Whether a status indicates a compromised private key.
 pub(super) fn is_compromised(status: Status, is_authority: bool) -> bool {
     match status.reason {
         Some(RevocationReason::KeyCompromise) => true,

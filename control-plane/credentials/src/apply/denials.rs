@@ -1,4 +1,4 @@
-//! The denied set: what follows for it from the states, and its pruning.
+//! Derives the denied set from credential states, and prunes it.
 
 use crate::event::{Change, Denial};
 use crate::features::Feature;
@@ -12,10 +12,10 @@ use revoq_rows::{ReadError, Reader, decode_row};
 
 use super::{certificates, transitions};
 
-/// Of a credential that does not expire.
+/// The expiry time of a credential that never expires.
 pub(super) const WITHOUT_EXPIRY: Millis = Millis(u64::MAX);
 
-/// The denial of a credential of this status, of a device of that one, where it is denied.
+/// The denial, if any, that follows from the statuses of a credential and its device.
 pub(super) fn denial(
     fingerprint: Fingerprint,
     own: Status,
@@ -27,8 +27,8 @@ pub(super) fn denial(
     state.is_denied().then_some(Denial { fingerprint, state, reason, not_after })
 }
 
-/// Puts a credential into the denied set, or takes it out; says whether that is a change. Brokers hear of changes
-/// only.
+/// Adds a credential to the denied set or removes it, and returns whether the set changed. Broker nodes are
+/// notified only of changes.
 pub(super) fn set(
     transaction: &mut Transaction<'_>,
     fingerprint: Fingerprint,
@@ -57,10 +57,12 @@ pub(super) fn set(
     Ok(true)
 }
 
-/// Removes the denials of at most `limit` credentials that expired long ago, and the rows of those that are deleted.
+/// Removes the denials of at most `limit` credentials that expired long ago, and the rows of those that are
+/// deleted.
 ///
-/// Pruning relies on the command's time, which may be wrong. The horizon therefore keeps the pruned credentials out whatever
-/// the clocks say, and the denials are archived so that [`unprune`] can undo the step.
+/// Pruning relies on the command's time, which may be wrong. The horizon therefore keeps the pruned
+/// credentials out whatever the clocks say, and the denials are archived so that [`unprune`] can undo the
+/// step.
 pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(), ReadError> {
     let from = keys::denied_until(Millis(0));
     let to = keys::denied_until(transaction.time.minus(DENIED_AFTER_EXPIRY_MS));
@@ -92,8 +94,8 @@ pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(
     Ok(())
 }
 
-/// If the horizon is in the future, restores some of the denials that were pruned too early. After the last one it moves the
-/// horizon back, so that valid credentials that expire before it are accepted again.
+/// If the horizon is in the future, restores some of the denials that were pruned too early. After the last
+/// one it moves the horizon back, so that valid credentials that expire before it are accepted again.
 pub(super) fn unprune(transaction: &mut Transaction<'_>) -> Result<(), ReadError> {
     if query::horizon(transaction)? <= transaction.time {
         return Ok(());

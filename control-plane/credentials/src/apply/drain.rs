@@ -1,4 +1,4 @@
-//! Broker nodes that give their clients to others: all of them, or those beyond their share.
+//! Draining and rebalancing of broker nodes.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::transaction::{Draft, Transaction};
 
 use super::{Done, check_limit};
 
-/// Again for nodes that are drained already: their sessions have another time to go.
+/// Drains the nodes with a name. Repeating the command sets a new duration.
 pub(super) fn drain(
     transaction: &mut Transaction<'_>,
     name: &NodeName,
@@ -38,7 +38,7 @@ pub(super) fn drain(
     Ok(Done::one())
 }
 
-/// Also where no node has the name any more.
+/// Ends a drain, even if no node has the name any more.
 pub(super) fn undrain(transaction: &mut Transaction<'_>, name: &NodeName) -> Result<Done, Error> {
     transaction.entries.push(Draft { subject: format!("node {name}"), ..Draft::default() });
     let is_drained = transaction.exists(&keys::drained(name))?;
@@ -49,7 +49,7 @@ pub(super) fn undrain(transaction: &mut Transaction<'_>, name: &NodeName) -> Res
     Ok(Done::one_if(is_drained))
 }
 
-/// No row changes: the nodes do it once.
+/// Requests a one-time rebalance. No row changes.
 pub(super) fn rebalance(
     transaction: &mut Transaction<'_>,
     share: u64,
@@ -62,7 +62,7 @@ pub(super) fn rebalance(
     Ok(Done::one())
 }
 
-/// For people, where it is not too long.
+/// Checks a duration against the limit and formats it for display.
 fn check_duration(ms: u64) -> Result<String, Refusal> {
     let [asked, most] = [ms, DRAIN_DURATION_MS_MAX].map(|ms| format_duration(Duration::from_millis(ms)));
     if ms > DRAIN_DURATION_MS_MAX {

@@ -14,7 +14,7 @@ use crate::transaction::{Draft, Transaction};
 
 use super::{Done, tenants};
 
-/// Gives an authority a rule, or takes it back.
+/// Sets or removes an authority's first-use rule.
 pub(super) fn set(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,
@@ -46,7 +46,7 @@ pub(super) fn check_rule(authority: &Authority) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What holds for a certificate that a rule registers. `device` is the one that it names, if it is there.
+/// Validates a first-use registration. `device` is the certificate's device, if it exists.
 pub(super) fn check(
     transaction: &Transaction<'_>,
     new: &NewCertificate,
@@ -76,7 +76,7 @@ pub(super) fn check(
     }
 }
 
-/// What somebody deleted does not come back by itself, and nothing comes back in another guise.
+/// Prevents automatic registration of a deleted certificate, or of the twin of a known or deleted one.
 fn check_past(
     transaction: &Transaction<'_>,
     new: &NewCertificate,

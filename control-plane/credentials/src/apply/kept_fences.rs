@@ -1,4 +1,4 @@
-//! Fences that are over.
+//! Stores the results of completed fences.
 
 use crate::ids::Revision;
 use crate::kept_fence::KeptFence;
@@ -10,7 +10,7 @@ use crate::transaction::Transaction;
 
 use super::Done;
 
-/// Keeps fences, up to that of `until`. Those of two leaders that know of one another too late are the same: the first stays.
+/// Stores fence results up to revision `until`. If two leaders report the same fence, the first report wins.
 pub(super) fn keep(
     transaction: &mut Transaction<'_>,
     fences: &[KeptFence],

@@ -1,7 +1,7 @@
 //! Links from registered certificates to the authorities above them; see [`plan`](crate::plan).
 //!
-//! Until [`Feature::DurableRevocation`] is in use, broker nodes may know only the authority in a certificate's row. An
-//! authority then denies its linked certificates one by one, by fingerprint.
+//! Until [`Feature::DurableRevocation`] is in use, broker nodes may know only the authority in a
+//! certificate's row. An authority then denies its linked certificates one by one, by fingerprint.
 
 use crate::features::Feature;
 use crate::ids::CertificateId;
@@ -20,7 +20,7 @@ use revoq_rows::{ReadError, Reader};
 
 use super::{Done, certificates, check_length};
 
-/// Refuses what goes with a leaf that is to be registered, where it is too much.
+/// Refuses a registration that exceeds the limits.
 pub(super) fn check(registration: &Registration) -> Result<(), Refusal> {
     let remedy = "give the leaf with the certificates between it and its authority, and no others";
     check_most("companions_max", registration.companions.len(), COMPANIONS_MAX, remedy)?;
@@ -39,7 +39,7 @@ fn check_most(name: &str, there_are: usize, most: usize, remedy: &str) -> Result
     if there_are > most { Err(Refusal::limit(name, most as u64, remedy)) } else { Ok(()) }
 }
 
-/// Writes what goes with a new certificate.
+/// Writes the registration of a new certificate.
 pub(super) fn add(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -54,7 +54,7 @@ pub(super) fn add(
     count(transaction, certificate, registration, |count| count + 1)
 }
 
-/// Removes what goes with a certificate; says whether there was something.
+/// Removes a certificate's registration, and returns whether it had one.
 pub(super) fn remove(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -139,7 +139,8 @@ pub(super) fn finish(transaction: &mut Transaction<'_>, tenant: &TenantName, nam
     Done { changed: 1, ..Done::default() }
 }
 
-/// Changes the counts of the authorities that it falls with, but for the one of its row, which counts it by that.
+/// Updates the counts of the linked authorities, except the one in the certificate's row, which is counted
+/// separately.
 fn count(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -157,7 +158,8 @@ fn index_keys(certificate: &Certificate, registration: &Registration) -> Vec<Vec
     companions.chain(authorities).map(|prefix| keys::with_id(prefix, &certificate.id)).collect()
 }
 
-/// The worst status above a certificate: that of its device, and of the authorities that deny it by its fingerprint.
+/// The worst status above a certificate: that of its device, and of the authorities that deny it by its
+/// fingerprint.
 pub(super) fn above(
     reader: &dyn Reader,
     certificate: &Certificate,
@@ -179,8 +181,8 @@ pub(super) fn above(
     Ok(worst)
 }
 
-/// Links certificates to an authority. Those that are not there, or fall with it already, are passed over: whoever
-/// proposes this may have looked a moment ago.
+/// Links certificates to an authority. Missing and already linked certificates are skipped, because the
+/// proposer's read may be stale.
 pub(super) fn link(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,
@@ -189,7 +191,7 @@ pub(super) fn link(
 ) -> Result<Done, Error> {
     check_most("link_max", ids.len(), LINK_MAX, "send several commands")?;
     let path = format!("{tenant}/{name}");
-    // One that is deleted as well: what it signed stays denied.
+    // Includes a deleted authority, whose certificates stay denied.
     let authority: Option<Authority> = row(transaction, &keys::authority(tenant, name))?;
     let authority = expect_found(authority, "authority", &path)?;
     if !transaction.uses(Feature::DurableRevocation)? {
@@ -236,7 +238,8 @@ fn link_one(
         None => false,
     };
     if transaction.uses(Feature::DurableRevocation)? {
-        // A deleted authority keeps denying its certificates, whichever authority takes its place in their rows.
+        // A deleted authority keeps denying its certificates, whichever authority takes its place in their
+        // rows.
         let deleted = certificate.authority.clone().filter(|_| !has_owner);
         let unlisted = deleted.filter(|deleted| !registration.authorities.contains(deleted));
         registration.authorities.extend(unlisted);
@@ -260,7 +263,8 @@ fn update_denial(transaction: &mut Transaction<'_>, certificate: &Certificate) -
     certificates::deny(transaction, certificate, device).map(drop)
 }
 
-/// Unlinks a certificate from deleted authorities, so that older broker nodes accept it once one is trusted again.
+/// Unlinks a certificate from deleted authorities, so that older broker nodes accept it once one is trusted
+/// again.
 fn leave_deleted(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -276,8 +280,8 @@ fn leave_deleted(
     Ok(())
 }
 
-/// Updates the denials of an authority's linked certificates, while broker nodes may need them. The proposer has made sure
-/// that there are at most [`LINKED_PER_AUTHORITY_MAX`].
+/// Updates the denials of an authority's linked certificates, while broker nodes may need them. The proposer
+/// has made sure that there are at most [`LINKED_PER_AUTHORITY_MAX`].
 pub(super) fn follow(transaction: &mut Transaction<'_>, authority: &Authority) -> Result<(), ReadError> {
     if transaction.uses(Feature::DurableRevocation)? {
         return Ok(());

@@ -1,12 +1,12 @@
 //! Applying a command: the one place where the state changes.
 //!
-//! [`apply`] is a pure function of the rows, the revision and the command, so that all replicas come to the same
-//! rows. It has no clock: the time is the proposer's, in the command. The rows, the audit entries and the event come
-//! from one call. A refusal writes an audit entry and nothing else. The command of a request that was carried out before
-//! writes nothing.
+//! [`apply`] is a pure function of the rows, the revision and the command, so all replicas produce the same
+//! rows. It reads no clock: the command carries the proposer's time. One call yields the rows, the audit
+//! entries and the event. A refusal writes only an audit entry. A retry of a completed request writes
+//! nothing.
 //!
-//! Each command about credentials prunes a few members of the denied set that expired [`DENIED_AFTER_EXPIRY_MS`] before
-//! its time, and with them the certificates that are deleted.
+//! Each command about credentials prunes a few members of the denied set that expired
+//! [`DENIED_AFTER_EXPIRY_MS`] before its time, and with them the certificates that are deleted.
 //!
 //! [`DENIED_AFTER_EXPIRY_MS`]: crate::limits::DENIED_AFTER_EXPIRY_MS
 
@@ -44,18 +44,18 @@ use crate::query;
 use crate::transaction::{Draft, Transaction};
 use revoq_rows::{ReadError, Reader, Write};
 
-/// What a command comes to.
+/// The effects of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     /// The rows to write, in one batch, in key order.
     pub writes: Vec<Write>,
-    /// For the one who asked.
+    /// The response to the caller.
     pub result: Result<Outcome, Refusal>,
-    /// For the brokers and for whoever watches.
+    /// The event for broker nodes and other watchers.
     pub event: Option<Event>,
 }
 
-/// What an operation came to, when it was not refused.
+/// The result of an operation that was not refused.
 #[derive(Debug, Default)]
 struct Done {
     changed: u64,
@@ -63,7 +63,7 @@ struct Done {
     node: Option<NodeId>,
     certificate: Option<CertificateId>,
     token: Option<TokenId>,
-    /// Whether there is an event, be it without changes for brokers.
+    /// Whether to emit an event, even one without changes for broker nodes.
     announce: bool,
 }
 
@@ -73,14 +73,14 @@ impl Done {
         Done { changed: 1, announce: true, ..Done::default() }
     }
 
-    /// One row that changed, or that was so already.
+    /// The result for one row that either changed or was already in the requested state.
     fn one_if(changed: bool) -> Done {
         if changed { Done::one() } else { Done { unchanged: 1, ..Done::default() } }
     }
 }
 
-/// Applies a command. The writes are to be committed before anything else at a higher revision is applied; an error
-/// is the store's, and nothing was applied.
+/// Applies a command. The writes are to be committed before anything else at a higher revision is applied; an
+/// error is the store's, and nothing was applied.
 pub fn apply(reader: &dyn Reader, revision: Revision, command: &Command) -> Result<Applied, ReadError> {
     match attempt(reader, revision, command) {
         Ok(applied) => Ok(applied),
@@ -196,7 +196,7 @@ fn is_about_credentials(operation: &Operation) -> bool {
     )
 }
 
-/// What holds for every command.
+/// The checks common to all commands.
 fn check(transaction: &Transaction<'_>, command: &Command) -> Result<(), Error> {
     if command.version == 0 || command.version > COMMAND_VERSION {
         let remedy = format!("this replica knows versions 1 to {COMMAND_VERSION}; upgrade it");
@@ -252,7 +252,8 @@ fn refuse(
     Ok(Applied { writes: transaction.into_writes(), result: Err(refusal), event: None })
 }
 
-/// Notes the features that a command needs. Of a refused one too: a replica without them would leave out its audit entry.
+/// Records the features that a command needs, even if it is refused: a replica without them would omit its
+/// audit entry.
 fn put_in_use(transaction: &mut Transaction<'_>, command: &Command) -> Result<(), ReadError> {
     for feature in command.features() {
         let key = keys::feature(feature.name());
@@ -276,7 +277,7 @@ fn check_length(field: &str, length: usize, most: usize) -> Result<(), Refusal> 
     Ok(())
 }
 
-/// Refuses one more of something than there may be.
+/// Refuses an addition that would exceed a limit.
 fn check_limit(name: &str, there_are: u64, limit: u64, remedy: &str) -> Result<(), Refusal> {
     if there_are >= limit { Err(Refusal::limit(name, limit, remedy)) } else { Ok(()) }
 }

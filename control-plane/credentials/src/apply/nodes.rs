@@ -124,7 +124,7 @@ pub(super) fn join(transaction: &mut Transaction<'_>, hash: &[u8; 32], new: &New
     Ok(Done { node: Some(id), ..Done::one() })
 }
 
-/// Whoever gave a replica its token wants it, whatever was said before of which there are to be.
+/// Adds a joining replica to the desired membership. Its join token overrides any earlier resize.
 fn add_seat(transaction: &mut Transaction<'_>, node: &Node) -> Result<(), ReadError> {
     let mut seats = query::seats(transaction)?;
     let is_there = seats.iter().any(|seat| seat.name == node.name);
@@ -152,7 +152,7 @@ fn check_node(transaction: &Transaction<'_>, new: &NewNode) -> Result<(), Error>
         let remedy = "ask for a new certificate";
         return Err(Refusal::exists("node with fingerprint", &new.fingerprint, remedy).into());
     }
-    // A broker node writes no disk: when it starts again it is a new node of the same name.
+    // A broker node stores nothing on disk, so it restarts as a new node with the same name.
     if new.kind == NodeKind::Replica {
         let nodes = query::nodes(transaction)?;
         if nodes.iter().any(|node| node.kind == NodeKind::Replica && node.name == new.name) {

@@ -1,4 +1,4 @@
-//! Keeps what requests came to that may come again.
+//! Stores the outcomes of requests that may be retried.
 
 use crate::ids::Millis;
 use crate::keys;
@@ -11,7 +11,7 @@ use revoq_rows::{ReadError, Reader};
 
 use super::check_limit;
 
-/// Forgets some of those whose time is over, and refuses one more than there may be.
+/// Prunes some expired outcomes, and refuses the request if the limit is still reached.
 pub(super) fn make_room(transaction: &mut Transaction<'_>) -> Result<(), Error> {
     let (from, to) = (keys::requests_until(Millis(0)), keys::requests_until(transaction.time.plus(1)));
     for (key, _) in transaction.scan(&from, &to, PRUNE_MAX)? {
@@ -32,7 +32,7 @@ pub(super) fn keep(
     once: &Once,
     outcome: Outcome,
 ) -> Result<(), ReadError> {
-    // One whose time is over may still be there.
+    // An expired outcome may not have been pruned yet.
     forget(transaction, &once.key)?;
     let until = transaction.time.plus(REQUEST_KEPT_MS);
     transaction.put(keys::request(&once.key), &Answered { request: once.request, outcome, until });

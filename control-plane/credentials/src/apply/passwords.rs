@@ -1,4 +1,4 @@
-//! Setting passwords, and the rows that a change of one's state writes.
+//! Sets passwords and writes their state changes.
 
 use crate::command::NewPassword;
 use crate::event::{Change, Denial};
@@ -82,8 +82,8 @@ fn add(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<Status, E
     Ok(Status::INACTIVE)
 }
 
-/// Ends the sessions of the password before. They are not discarded, which is why it counts as suspended: the same
-/// device comes back with the new one. A suspension is not undone by a new password.
+/// Cuts the sessions of the previous password. It counts as suspended, so that the device can resume them
+/// with the new one. A new password does not lift a suspension.
 fn replace(transaction: &mut Transaction<'_>, before: &Password, new: &NewPassword) -> Result<Status, Error> {
     let subject = format!("password {}/{}", before.tenant, before.username);
     if before.device != new.device {
@@ -127,14 +127,14 @@ fn link(transaction: &mut Transaction<'_>, password: &Password) {
     transaction.put(keys::password_of_device(tenant, device, username), username);
 }
 
-/// What follows for the denied set from a password and its device.
+/// Updates the denied set from the statuses of a password and its device.
 pub(super) fn deny(
     transaction: &mut Transaction<'_>,
     password: &Password,
     device: Status,
 ) -> Result<bool, ReadError> {
     let Password { fingerprint, status, .. } = *password;
-    // One that is deleted is denied for as long as an expired certificate is.
+    // A deleted password stays denied for as long as an expired certificate does.
     let deleted = status.state == State::Deleted;
     let not_after = if deleted { transaction.time } else { denials::WITHOUT_EXPIRY };
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, device, not_after))
@@ -150,7 +150,7 @@ fn count(
     transaction.count_tenant(tenant, |counts| counts.passwords = change(counts.passwords))
 }
 
-/// Gives a password another status. `device` is that of its device.
+/// Sets a password's status. `device` is the status of its device.
 pub(super) fn set_status(
     transaction: &mut Transaction<'_>,
     mut password: Password,

@@ -1,4 +1,4 @@
-//! Policies, whom they are for, and topic maps.
+//! Policies, attachments and topic maps.
 
 use crate::event::Change;
 use crate::keys;
@@ -124,7 +124,7 @@ pub(super) fn set_topic_map(
     Ok(Done::one_if(changed))
 }
 
-/// A device is gone: one that is made later under its name does not get its policies.
+/// Detaches a deleted device's policies, so that a later device with its name does not inherit them.
 pub(super) fn forget_device(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,
@@ -137,7 +137,7 @@ pub(super) fn forget_device(
     Ok(())
 }
 
-/// A tenant is gone, and with it all of these. Its own event says so.
+/// Removes a deleted tenant's policies, attachments and topic maps. The tenant's own event implies this.
 pub(super) fn forget_tenant(transaction: &mut Transaction<'_>, tenant: &TenantName) -> Result<(), ReadError> {
     for (attachment, policy) in query::attachments(transaction, tenant, None)? {
         transaction.delete(keys::attachment(tenant, &attachment, &policy));
@@ -152,7 +152,7 @@ pub(super) fn forget_tenant(transaction: &mut Transaction<'_>, tenant: &TenantNa
     Ok(())
 }
 
-/// False: it was for them already.
+/// Returns `false` if the policy was already attached.
 fn attach(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,
@@ -175,7 +175,7 @@ fn attach(
     Ok(true)
 }
 
-/// False: it was not for them.
+/// Returns `false` if the policy was not attached.
 fn detach(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,

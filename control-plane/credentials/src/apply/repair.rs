@@ -1,7 +1,7 @@
 //! The migration to format 3, which also repairs what earlier releases left inconsistent.
 //!
-//! It visits four tables once, [`REPAIR_MAX`] rows per command, so that a revocation never waits for long. Every step is
-//! idempotent, and commands that run in between already write the new rows.
+//! It visits four tables once, [`REPAIR_MAX`] rows per command, so that a revocation never waits for long.
+//! Every step is idempotent, and commands that run in between already write the new rows.
 //!
 //! | table | step |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The beginning of a cluster that is restored from a backup, and what is done once more of what happened after that.
+//! Restores a cluster from a backup, and replays later changes.
 
 use crate::audit;
 use crate::command::NewCertificate;
@@ -18,7 +18,8 @@ use super::{Done, certificates, first_use, nodes, settings};
 /// The lost cluster may have given numbers to nodes after the backup: they are not given again.
 const NUMBERS_SKIPPED: u64 = 1_000_000;
 
-/// Puts one replica in the place of those that are lost. Join tokens may have been used up since, and ticket keys dropped.
+/// Replaces the lost replicas with a single one. Since the backup, join tokens may have been used and ticket
+/// keys dropped.
 pub(super) fn restore(
     transaction: &mut Transaction<'_>,
     node: &Node,
@@ -57,7 +58,8 @@ pub(super) fn recall(
     expect_restored(transaction)?;
     let RecalledCertificate { tenant, authority, .. } = recalled;
     let authority = authority.as_ref().map(|name| query::authority(transaction, tenant, name)).transpose()?;
-    // An external authority is only the likely issuer: an intermediate may stand between it and the certificate.
+    // An external authority is only the likely issuer: an intermediate may stand between it and the
+    // certificate.
     let guesses = transaction.uses(Feature::DurableRevocation)?;
     let issuer = authority.flatten().filter(|authority| guesses || authority.sealed_key.is_some());
     let is_external = issuer.as_ref().is_some_and(|authority| authority.sealed_key.is_none());
@@ -95,7 +97,7 @@ pub(super) fn certificate(
     certificates::restore(transaction, new, first_use::status(new), issued)
 }
 
-/// Notes how far the lost cluster's audit log is in force here. Once that is all there is, devices are let in.
+/// Records the progress of the audit log replay. Devices are accepted once it is complete.
 pub(super) fn note(
     transaction: &mut Transaction<'_>,
     until: AuditHead,

@@ -51,7 +51,7 @@ fn write(
         return Err(Refusal::precondition(format!("setting {key}"), "has changed meanwhile", remedy).into());
     }
     let after = settings.show(key).unwrap_or_default();
-    // What holds without a row may be another value than the default.
+    // The value that applies without a row may differ from the default.
     if value.is_some() || !is_default_unset(key) {
         transaction.put(keys::setting(key), &after);
     } else {

@@ -1,4 +1,4 @@
-//! Browsers that administrators let in.
+//! Browser sign-ins of administrators.
 
 use crate::ids::{Fingerprint, Millis};
 use crate::keys;
@@ -64,7 +64,7 @@ fn redeem(
     Ok(Done { changed: 1, ..Done::default() })
 }
 
-/// One that has ended meanwhile stays so.
+/// Records a use of a sign-in, without reviving one that has ended.
 fn note_use(transaction: &mut Transaction<'_>, cookie: &Fingerprint) -> Result<Done, Error> {
     let now = transaction.time;
     let found = query::sign_in(transaction, cookie)?.filter(|one| !one.has_ended(now));

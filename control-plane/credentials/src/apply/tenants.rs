@@ -126,7 +126,7 @@ pub(super) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Writes a device that is not there; `made_by` as in [`Device`].
+/// Writes a new device; `made_by` as in [`Device`].
 pub(super) fn add_device(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,
@@ -164,7 +164,7 @@ pub(super) fn remove_device(transaction: &mut Transaction<'_>, device: &Device) 
     transaction.count_tenant(tenant, |counts| counts.devices -= 1)
 }
 
-/// Refuses a tenant that is not there, or that nothing can be added to any more.
+/// Refuses a tenant that does not exist or no longer accepts additions.
 pub(super) fn expect_usable(transaction: &Transaction<'_>, name: &TenantName) -> Result<(), Error> {
     let tenant = expect_found(query::tenant(transaction, name)?, "tenant", name.as_str())?;
     if tenant.status.state == State::Revoked {

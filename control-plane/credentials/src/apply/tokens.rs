@@ -1,4 +1,4 @@
-//! Adding tokens, and the rows that a change of one's state writes.
+//! Adds tokens and writes their state changes.
 
 use crate::command::NewToken;
 use crate::event::Change;
@@ -22,7 +22,7 @@ pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewToken) -> Result<D
         return Err(Refusal::invalid("end of the token", &not_after, remedy).into());
     }
     if let Some(other) = query::token(transaction, fingerprint)? {
-        // Whoever asks may not see other tenants.
+        // The caller may not have access to other tenants.
         let whose = if other.tenant == *tenant {
             format!("device {}", other.device)
         } else {
@@ -63,21 +63,21 @@ pub(super) fn add(transaction: &mut Transaction<'_>, new: &NewToken) -> Result<D
     Ok(Done { token: Some(token.id()), ..Done::one() })
 }
 
-/// What follows for the denied set from a token and its device.
+/// Updates the denied set from the statuses of a token and its device.
 pub(super) fn deny(
     transaction: &mut Transaction<'_>,
     token: &Token,
     device: Status,
 ) -> Result<bool, ReadError> {
     let Token { fingerprint, status, .. } = *token;
-    // One that is deleted is denied for as long as an expired certificate is.
+    // A deleted token stays denied for as long as an expired certificate does.
     let deleted = status.state == State::Deleted;
     let end = token.not_after.unwrap_or(denials::WITHOUT_EXPIRY);
     let not_after = if deleted { transaction.time } else { end };
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, device, not_after))
 }
 
-/// Gives a token another status. `device` is that of its device.
+/// Sets a token's status. `device` is the status of its device.
 pub(super) fn set_status(
     transaction: &mut Transaction<'_>,
     mut token: Token,

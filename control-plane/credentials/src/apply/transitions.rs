@@ -50,7 +50,8 @@ pub(super) fn detail(transition: Transition, done: &Done, comment: &str) -> Stri
     parts.join("; ")
 }
 
-/// The status after a transition. A key may turn out to be compromised after it was revoked for another reason.
+/// The status after a transition. A key may turn out to be compromised after it was revoked for another
+/// reason.
 fn next(
     transaction: &Transaction<'_>,
     status: Status,
@@ -131,8 +132,8 @@ fn change_authority(
     Ok((Done { changed: below, announce: true, ..Done::default() }, draft(subject, before, state)))
 }
 
-/// Refuses to delete a revoked authority if another one with its name and key would take its place, and so accept its
-/// certificates again. For one that was superseded, that is the intention.
+/// Refuses to delete a revoked authority if another one with its name and key would take its place, and so
+/// accept its certificates again. For one that was superseded, that is the intention.
 fn check_stays_denied(
     transaction: &Transaction<'_>,
     subject: &str,
@@ -157,8 +158,8 @@ fn check_stays_denied(
     }
 }
 
-/// A device keeps its certificates' own states, so that a reactivation gives back what was before; only its deletion
-/// deletes them.
+/// A device keeps its certificates' own states, so that a reactivation gives back what was before; only its
+/// deletion deletes them.
 fn change_device(
     transaction: &mut Transaction<'_>,
     mut device: Device,
@@ -187,7 +188,7 @@ fn change_device(
     Ok((done, draft(subject, before.state, state)))
 }
 
-/// What follows for the denied set from a credential and its device.
+/// Updates the denied set from the statuses of a credential and its device.
 pub(super) fn deny(
     transaction: &mut Transaction<'_>,
     credential: &Held,
@@ -200,7 +201,7 @@ pub(super) fn deny(
     }
 }
 
-/// Gives a credential another status. `device` is that of its device.
+/// Sets a credential's status. `device` is the status of its device.
 fn set_status(
     transaction: &mut Transaction<'_>,
     credential: Held,
@@ -220,8 +221,8 @@ fn delete(transaction: &mut Transaction<'_>, credential: Held, device: Status) -
     Ok(true)
 }
 
-/// Changes those for which the transition is legal. Of one alone, an illegal one is refused; among several, it is
-/// counted.
+/// Applies a transition to each credential for which it is legal. An illegal transition is refused for a
+/// single credential, and only counted for several.
 fn change_credentials(
     transaction: &mut Transaction<'_>,
     selector: &Selector,

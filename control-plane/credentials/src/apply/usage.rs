@@ -11,8 +11,8 @@ use crate::transaction::{Draft, Transaction};
 
 use super::Done;
 
-/// Unknown and deleted credentials are passed over: the report may be older than their deletion. No broker has to
-/// hear of a use, and so there is no event; what became active has an audit entry.
+/// Records uses of credentials. Unknown and deleted ones are skipped, because the report may predate their
+/// deletion. Broker nodes need no event; an activation gets an audit entry.
 pub(super) fn record(
     transaction: &mut Transaction<'_>,
     used: &[Fingerprint],
@@ -41,7 +41,7 @@ pub(super) fn record(
     Ok(done)
 }
 
-/// Says whether the use was worth a write.
+/// Returns whether the use required a write.
 fn touch(transaction: &mut Transaction<'_>, mut credential: Held, time: Millis) -> bool {
     let status = credential.status().used();
     let recent = credential.last_used().is_some_and(|last| time < last.plus(LAST_USED_RESOLUTION_MS));

@@ -28,7 +28,8 @@ pub enum PathDenial {
     Serial(RevokedSerial),
     /// The serial number of a CA certificate on its path is revoked.
     IssuerSerial(RevokedSerial),
-    /// Its chain is [partial](Chain::is_partial) or has no leaf, and something that may be on its path is denied.
+    /// Its chain is [partial](Chain::is_partial) or has no leaf, and something that may be on its path is
+    /// denied.
     Undecided,
 }
 
@@ -61,8 +62,8 @@ impl fmt::Display for PathDenial {
     }
 }
 
-/// A tenant's authorities and revoked serial numbers. Deleted authorities stay, because certificates that were registered
-/// below them stay denied.
+/// A tenant's authorities and revoked serial numbers. Deleted authorities stay, because certificates that
+/// were registered below them stay denied.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Hierarchy {
     /// Sorted by name.
@@ -96,7 +97,8 @@ impl Hierarchy {
         self.node(name).map(|node| &node.authority)
     }
 
-    /// The worst denial on the path of a certificate. `issuer` is its nearest authority; without a chain, the only one.
+    /// The worst denial on the path of a certificate. `issuer` is its nearest authority; without a chain, the
+    /// only one.
     pub(crate) fn denial(
         &self,
         tenant: &TenantName,
@@ -211,10 +213,11 @@ impl Hierarchy {
         })
     }
 
-    /// Whether an authority that is not deleted has the name and key of a deleted one, and so takes its place.
+    /// Whether an authority that is not deleted has the name and key of a deleted one, and so takes its
+    /// place.
     ///
-    /// Before revisions were recorded, trusting an authority again unlinked the deleted one. A link that is left from
-    /// then therefore ends only through a later change.
+    /// Before revisions were recorded, trusting an authority again unlinked the deleted one. A link that is
+    /// left from then therefore ends only through a later change.
     fn is_trusted_again(&self, deleted: &AuthorityNode) -> bool {
         let mut present = self.nodes.iter().filter(|node| {
             node.authority.state != State::Deleted
@@ -223,7 +226,8 @@ impl Hierarchy {
         deleted.certificate.as_ref().is_some_and(|deleted| present.any(|node| node.has_subject_of(deleted)))
     }
 
-    /// Whether something was denied after a revision without the certificates below it being in the denied set.
+    /// Whether something was denied after a revision without the certificates below it being in the denied
+    /// set.
     fn has_unlisted_denial(&self, after: Revision) -> bool {
         let mut authorities = self.nodes.iter().map(|node| &node.authority);
         !self.serials.is_empty()

@@ -13,7 +13,8 @@ use crate::state::State;
 #[derive(Debug, Default)]
 pub(crate) struct AuthorityIndex {
     nodes: Vec<AuthorityNode>,
-    /// Positions in `nodes`, latest expiry first, so that a renewed authority precedes the one that it replaces.
+    /// Positions in `nodes`, latest expiry first, so that a renewed authority precedes the one that it
+    /// replaces.
     by_subject: HashMap<Fingerprint, Vec<usize>>,
 }
 
@@ -42,8 +43,8 @@ impl AuthorityIndex {
         nodes.flat_map(|node| &node.certificate).map(|certificate| certificate.outline.issuer).collect()
     }
 
-    /// Everything above a leaf, by verified signatures: among the authorities of one tenant, or of all. A path may lead
-    /// through a deleted authority, which is not listed.
+    /// Everything above a leaf, by verified signatures: among the authorities of one tenant, or of all. A
+    /// path may lead through a deleted authority, which is not listed.
     pub(crate) fn above<'a, 'node: 'a>(
         &'node self,
         leaf: &'a PathCertificate,

@@ -1,8 +1,9 @@
 //! Authority paths: the certificates and authorities above a client certificate.
 //!
-//! A principal carries its [`Chain`], and the view holds each tenant's [`Hierarchy`]. The path is derived from the two
-//! whenever a verdict is needed. Denying an authority is therefore a single change, however many certificates are below
-//! it, and it also reaches sessions that were admitted before the authority was trusted.
+//! A principal carries its [`Chain`], and the view holds each tenant's [`Hierarchy`]. The path is derived
+//! from the two whenever a verdict is needed. Denying an authority is therefore a single change, however many
+//! certificates are below it, and it also reaches sessions that were admitted before the authority was
+//! trusted.
 
 mod hierarchy;
 mod index;
@@ -88,7 +89,8 @@ pub struct Chain {
     pub registered: Revision,
     /// The leaf's key, if broker nodes cannot verify its signatures.
     pub unusable_key: Option<Key>,
-    /// The look-up was answered by a release that omits intermediates and links. Any authority may be above it.
+    /// The look-up was answered by a release that omits intermediates and links. Any authority may be above
+    /// it.
     pub is_partial: bool,
 }
 

@@ -83,8 +83,8 @@ impl<'a, 'node: 'a> Walk<'a, 'node> {
         self.authorities.iter().any(|known| std::ptr::eq(*known, node))
     }
 
-    /// Adds the issuers of every certificate until none is left. `named` returns the authorities with a subject, and
-    /// `offered` are unverified certificates that may fill gaps between them.
+    /// Adds the issuers of every certificate until none is left. `named` returns the authorities with a
+    /// subject, and `offered` are unverified certificates that may fill gaps between them.
     pub(super) fn ascend<I: Iterator<Item = &'node AuthorityNode>>(
         mut self,
         named: impl Fn(Fingerprint) -> I,

@@ -1,4 +1,4 @@
-//! Which external authority takes a certificate at its first use.
+//! Selects the external authority that registers a certificate on first use.
 
 use super::NotTaken;
 use crate::authority_path::{AuthorityIndex, PathCertificate};
@@ -7,7 +7,7 @@ use crate::ids::Millis;
 use crate::limits::COMPANIONS_MAX;
 use crate::x509::{self, KEYS_TAKEN, Parsed};
 
-/// A certificate that is not registered, with what its client sent beside it.
+/// An unregistered certificate and the chain that its client presented.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Newcomer {
     /// The certificate, DER.
@@ -17,7 +17,7 @@ pub struct Newcomer {
 }
 
 impl Newcomer {
-    /// From what a client sent, leaf first; `None`: nothing.
+    /// Splits a presented chain, leaf first. Returns `None` if it is empty.
     pub fn from_chain(chain: impl IntoIterator<Item = Vec<u8>>) -> Option<Newcomer> {
         let mut chain = chain.into_iter();
         Some(Newcomer { leaf: chain.next()?, intermediates: chain.take(COMPANIONS_MAX).collect() })
@@ -29,7 +29,7 @@ impl Newcomer {
 pub struct ExternalAuthorities(AuthorityIndex);
 
 impl ExternalAuthorities {
-    /// Those among some authorities.
+    /// Indexes the external authorities among `authorities`.
     pub fn among(authorities: impl Iterator<Item = AuthorityView>) -> ExternalAuthorities {
         ExternalAuthorities(AuthorityIndex::new(authorities.filter(|authority| !authority.signs)))
     }
@@ -39,7 +39,7 @@ impl ExternalAuthorities {
         authorities.filter(|authority| !authority.signs).eq(self.all())
     }
 
-    /// Whether any takes certificates at their first use.
+    /// Whether any authority registers certificates on first use.
     pub fn take_any(&self) -> bool {
         self.all().any(|authority| authority.first_use.is_some())
     }
@@ -48,10 +48,10 @@ impl ExternalAuthorities {
         self.0.nodes().iter().map(|node| &node.authority)
     }
 
-    /// The authority that takes a certificate: the nearest above it, if it has a rule for that.
+    /// The authority that registers a certificate: the nearest one above it, if it has a first-use rule.
     ///
     /// # Errors
-    /// Why none does.
+    /// The reason why no authority registers it.
     pub fn taker(&self, newcomer: &Newcomer, now: Millis) -> Result<&AuthorityView, NotTaken> {
         let leaf = x509::parse(&newcomer.leaf)?;
         let above = self.above(newcomer);
@@ -72,7 +72,7 @@ impl ExternalAuthorities {
         Ok(nearest)
     }
 
-    /// All that signed a certificate, or one above it, the nearest first.
+    /// The authorities on a certificate's path, nearest first.
     fn above(&self, newcomer: &Newcomer) -> Vec<&AuthorityView> {
         let Some(leaf) = PathCertificate::new(&newcomer.leaf) else { return Vec::new() };
         let offered: Vec<_> =
@@ -81,7 +81,7 @@ impl ExternalAuthorities {
     }
 }
 
-/// What is to hold of a certificate whoever signed it.
+/// The checks that do not depend on the issuer.
 fn check(leaf: &Parsed, now: Millis) -> Result<(), NotTaken> {
     let problem = if now < leaf.not_before {
         format!("it is not valid before {}", leaf.not_before)

@@ -1,7 +1,8 @@
-//! What becomes of a certificate of an external authority that is not registered when its device first connects.
+//! Registration on first use, for certificates of external authorities.
 //!
-//! An authority may have a rule, [`FirstUse`], that takes such certificates and names their devices. Broker nodes and the
-//! control plane judge by the same [`ExternalAuthorities`]: the first to spare the second what it would refuse.
+//! An authority may have a [`FirstUse`] rule, which registers unknown certificates and names their devices.
+//! Broker nodes and the control plane evaluate the same [`ExternalAuthorities`], so that broker nodes do not
+//! forward requests that would be refused.
 
 mod external;
 mod template;
@@ -18,16 +19,16 @@ use crate::x509::{Field, Fields, X509Error};
 pub use external::{ExternalAuthorities, Newcomer};
 pub use template::Template;
 
-/// The rule of an external authority that takes certificates at their first use.
+/// An external authority's rule for registering certificates on first use.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct FirstUse {
-    /// They are registered suspended: somebody has to reactivate each.
+    /// Certificates are registered as suspended, and each must be reactivated.
     #[n(0)]
     needs_approval: bool,
-    /// What the device is called.
+    /// The template for device names.
     #[n(1)]
     device: Template,
-    /// The labels of a device that is made.
+    /// The label templates for new devices.
     #[n(2)]
     labels: BTreeMap<LabelKey, Template>,
 }
@@ -36,7 +37,7 @@ impl FirstUse {
     /// A rule.
     ///
     /// # Errors
-    /// A template from which nothing valid could come, or that calls all devices the same.
+    /// A template cannot produce a valid value, or gives all devices the same name.
     pub fn new(
         needs_approval: bool,
         device: Template,
@@ -56,8 +57,7 @@ impl FirstUse {
         Ok(FirstUse { needs_approval, device, labels })
     }
 
-    /// What an authority does with certificates that are not registered: `required` without a rule, else `on-first-use` or
-    /// `on-approval`.
+    /// The registration mode: `required` without a rule, otherwise `on-first-use` or `on-approval`.
     pub fn kind(rule: Option<&FirstUse>) -> &'static str {
         match rule {
             None => "required",
@@ -81,17 +81,18 @@ impl FirstUse {
         self.needs_approval
     }
 
-    /// What devices are called.
+    /// The template for device names.
     pub fn device(&self) -> &Template {
         &self.device
     }
 
-    /// The labels of devices that are made.
+    /// The label templates for new devices.
     pub fn labels(&self) -> &BTreeMap<LabelKey, Template> {
         &self.labels
     }
 
-    /// Name and labels of the device of a certificate (DER). A label whose fields the certificate does not have is left out.
+    /// Name and labels of the device of a certificate (DER). A label whose fields the certificate does not
+    /// have is left out.
     ///
     /// # Errors
     /// [`NotTaken::Field`] and [`NotTaken::Name`].
@@ -111,24 +112,26 @@ impl FirstUse {
 /// How the rule of its authority registers a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Taken {
-    /// The rule of its authority wants that.
+    /// Whether the authority's rule requires approval.
     #[n(0)]
     pub needs_approval: bool,
-    /// Of the device, where it is made.
+    /// The labels of the device, if it has to be created.
     #[n(1)]
     pub labels: Labels,
-    /// Of the [twin](crate::x509::twin) of the certificate. A certificate that is denied must not come back as its twin.
+    /// The fingerprint of the certificate's [twin](crate::x509::twin). A denied certificate must not be
+    /// accepted as its twin.
     #[n(2)]
     pub twin: Option<Fingerprint>,
 }
 
-/// Why a certificate is not taken at its first use. The text has details for the operator behind a semicolon.
+/// Why a certificate is not registered on first use. Details for the operator follow a semicolon in the
+/// message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotTaken {
     /// No external authority signed it, or the nearest takes none at first use.
     #[error("certificate not registered")]
     NotRegistered,
-    /// Two tenants trust authorities that signed it, and it does not say whose it is.
+    /// Authorities of two tenants signed the certificate, so its tenant is ambiguous.
     #[error(
         "certificate not registered; {0} and {1} both signed it: register it with `revoqctl certificate register`"
     )]
@@ -145,12 +148,12 @@ pub enum NotTaken {
     /// No valid path leads to the authority.
     #[error("certificate not valid for {0}; {1}")]
     Path(String, String),
-    /// The certificate has no such field, and the name of its device is made of it.
+    /// The certificate lacks a field that the device name template needs.
     #[error(
         "no device can be made of it; the certificate has no ${{{0}}}, which the rule of its authority asks for"
     )]
     Field(Field),
-    /// What the rule makes of the certificate is no name, or no label.
+    /// The rule produces an invalid name or label.
     #[error("no device can be made of it; {0}")]
     Name(#[from] NameError),
 }

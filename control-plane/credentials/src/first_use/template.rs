@@ -1,4 +1,4 @@
-//! Texts that are made of what a certificate says.
+//! Templates that are filled from certificate fields.
 
 use std::fmt;
 use std::str::FromStr;

@@ -140,7 +140,8 @@ impl Cluster {
         self.events.clear();
     }
 
-    /// An entry without a record lacks the authority's certificate. The replay lists it, and the operator trusts it again.
+    /// An entry without a record lacks the authority's certificate. The replay lists it, and the operator
+    /// trusts it again.
     fn trust_again(&mut self, lost: &MemoryStore, entry: &AuditEntry) {
         if entry.action != "authority.trust" || entry.outcome != "ok" || entry.record.is_some() {
             return;
@@ -152,8 +153,8 @@ impl Cluster {
         self.commit(Operation::CreateAuthority { authority }).expect("it was trusted before");
     }
 
-    /// A selector can match more than it did, because a precaution suspends what was deleted. If it then exceeds the limit,
-    /// the replay lists the entry, and the operator repeats it in parts.
+    /// A selector can match more than it did, because a precaution suspends what was deleted. If it then
+    /// exceeds the limit, the replay lists the entry, and the operator repeats it in parts.
     fn change_one_by_one(&mut self, operation: Operation) {
         let Operation::Transition { selector, transition, .. } = operation else { return };
         let Selector::IssuedBefore { tenant, authority, time } = selector else { return };
@@ -173,7 +174,8 @@ impl Cluster {
         if self.reverted == Some(Reverted::Replay) {
             entry.record = None;
         }
-        // A refusal means that it was done before, or that its credential is lost. The reference shows whether that is true.
+        // A refusal means that it was done before, or that its credential is lost. The reference shows
+        // whether that is true.
         match replay::redo(&entry).expect("the record is intact").operation {
             Some(operation @ (Operation::Transition { .. } | Operation::RevokeSerial { .. })) => {
                 if let Err(Refusal::Limit { .. }) = self.change_state(operation.clone()) {

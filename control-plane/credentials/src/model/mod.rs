@@ -1,8 +1,9 @@
 //! A seeded model test of admission.
 //!
-//! Random operations drive the real [`apply`](crate::apply()), [`plan`](crate::plan), [`replay`](crate::replay) and
-//! [`View`](crate::View), with every limit on a count shrunk to a few (see [`limits`](crate::limits)). After each step,
-//! handshakes, live sessions and `explain` must agree with a naive [`reference`] that knows the true hierarchy.
+//! Random operations drive the real [`apply`](crate::apply()), [`plan`](crate::plan),
+//! [`replay`](crate::replay) and [`View`](crate::View), with every limit on a count shrunk to a few (see
+//! [`limits`](crate::limits)). After each step, handshakes, live sessions and `explain` must agree with a
+//! naive [`reference`] that knows the true hierarchy.
 //!
 //! `REVOQ_MODEL_SEED` runs one seed, and `REVOQ_LONG` runs many more.
 

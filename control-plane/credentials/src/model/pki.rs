@@ -93,7 +93,8 @@ fn params(name: &str, serial: usize) -> CertificateParams {
     params
 }
 
-/// Ed25519 from a fixed seed, so that fingerprints, and with them the order of rows, are the same in every run.
+/// Ed25519 from a fixed seed, so that fingerprints, and with them the order of rows, are the same in every
+/// run.
 fn key_pair(number: usize) -> KeyPair {
     const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
     let seed = [u8::try_from(number).expect("there are few keys"); 32];

@@ -1,4 +1,5 @@
-//! The naive reference: plain lists, no limits, no indexes, no signatures. It is told about commands that succeeded.
+//! The naive reference: plain lists, no limits, no indexes, no signatures. It is told about commands that
+//! succeeded.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -24,8 +24,8 @@ pub(super) struct World {
     cluster: Cluster,
     backup: (Cluster, Reference),
     broker: Broker,
-    /// Sessions that began before a restore. The replay renumbers revisions, so one that is below a deleted authority may
-    /// be cut once, although it can reconnect.
+    /// Sessions that began before a restore. The replay renumbers revisions, so one that is below a deleted
+    /// authority may be cut once, although it can reconnect.
     before_restore: Vec<Proof>,
     reference: Reference,
     /// False if the cluster may deny more than the reference: it began on an earlier release.
@@ -526,7 +526,8 @@ impl World {
         }
     }
 
-    /// Whether a credential must be accepted. Denying too much is allowed until wrongly pruned denials are restored.
+    /// Whether a credential must be accepted. Denying too much is allowed until wrongly pruned denials are
+    /// restored.
     fn must_be_accepted(&self, proof: Proof) -> bool {
         let end = match proof {
             Proof::Leaf(leaf) => PKI.leaves[leaf].parsed.not_after,

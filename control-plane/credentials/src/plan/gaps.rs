@@ -1,4 +1,5 @@
-//! Gaps in a tenant's hierarchy: issuers that are neither trusted nor known. A denial cannot pass through one.
+//! Gaps in a tenant's hierarchy: issuers that are neither trusted nor known. A denial cannot pass through
+//! one.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Intermediates that came with earlier registrations. Without them, omitting an intermediate would hide which authorities
-//! are above a certificate.
+//! Intermediates that came with earlier registrations. Without them, omitting an intermediate would hide
+//! which authorities are above a certificate.
 
 use crate::authority_path::PathCertificate;
 use crate::ids::Fingerprint;
@@ -19,8 +19,8 @@ pub(super) struct KnownIntermediates {
 }
 
 impl KnownIntermediates {
-    /// Those with one of the subjects, and those above them. `issuers_of` returns the issuers of the trusted authorities
-    /// with a subject, since a path may lead through these.
+    /// Those with one of the subjects, and those above them. `issuers_of` returns the issuers of the trusted
+    /// authorities with a subject, since a path may lead through these.
     pub(super) fn find(
         reader: &dyn Reader,
         mut subjects: Vec<Fingerprint>,

@@ -1,8 +1,8 @@
 //! Links from registered certificates to the authorities above them.
 //!
-//! Links are an index for lists, counts, `--issued-before` and the report of overlaps. Admission does not wait for them.
-//! Whichever of certificate and authority comes second finds the other: a registration looks for [`missing_links`] after it
-//! is committed, and trusting an authority starts a [`LinkScan`].
+//! Links are an index for lists, counts, `--issued-before` and the report of overlaps. Admission does not
+//! wait for them. Whichever of certificate and authority comes second finds the other: a registration looks
+//! for [`missing_links`] after it is committed, and trusting an authority starts a [`LinkScan`].
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};
 use crate::command::Operation;
@@ -30,7 +30,8 @@ pub struct Link {
     pub certificate: CertificateId,
     /// Its fingerprint.
     pub fingerprint: Fingerprint,
-    /// The certificate's tenant. If it differs from the authority's, the link is an overlap and denies nothing.
+    /// The certificate's tenant. If it differs from the authority's, the link is an overlap and denies
+    /// nothing.
     pub owner: TenantName,
 }
 
@@ -114,8 +115,8 @@ fn is_linked(
     Ok(reader.get(&keys::with_id(index(tenant, authority), &certificate.id))?.is_some())
 }
 
-/// Finds the missing links of all certificates below an authority, one page of certificates at a time. Each page may be
-/// read from a newer state.
+/// Finds the missing links of all certificates below an authority, one page of certificates at a time. Each
+/// page may be read from a newer state.
 pub struct LinkScan {
     tenant: TenantName,
     authority: AuthorityName,
@@ -157,8 +158,8 @@ impl LinkScan {
         })
     }
 
-    /// The missing links on the next page, to this authority and to others; `None` after the last page. A certificate can
-    /// appear on several pages until its links are written.
+    /// The missing links on the next page, to this authority and to others; `None` after the last page. A
+    /// certificate can appear on several pages until its links are written.
     pub fn next_page(&mut self, reader: &dyn Reader) -> Result<Option<Vec<Link>>, ReadError> {
         self.next_page_of(reader, |_| true)
     }
@@ -201,8 +202,8 @@ pub fn exceeds_listed_denials(
     Ok(reader.scan(&from, &to, LINKED_PER_AUTHORITY_MAX + 1)?.len() + more > LINKED_PER_AUTHORITY_MAX)
 }
 
-/// Whether a certificate is linked to an authority and has another one in its row. Until the rows are migrated, a
-/// selection by time of issue misses such certificates.
+/// Whether a certificate is linked to an authority and has another one in its row. Until the rows are
+/// migrated, a selection by time of issue misses such certificates.
 pub fn has_indirect_links(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
     let mut token = None;
     loop {

@@ -1,6 +1,7 @@
 //! The reads that prepare a command about certificates and authorities.
 //!
-//! Signatures are verified here, by the replica that proposes a command, and never in [`apply`](crate::apply()).
+//! Signatures are verified here, by the replica that proposes a command, and never in
+//! [`apply`](crate::apply()).
 
 mod gaps;
 mod intermediates;

@@ -44,8 +44,9 @@ pub fn overlaps(reader: &dyn Reader, authority: &Authority) -> Result<(Vec<Overl
     }
 }
 
-/// Whether trusting an authority reaches into another tenant: it is above that tenant's certificates or authorities, or
-/// below one of its authorities that registers certificates on first use. Only a cluster administrator may trust it then.
+/// Whether trusting an authority reaches into another tenant: it is above that tenant's certificates or
+/// authorities, or below one of its authorities that registers certificates on first use. Only a cluster
+/// administrator may trust it then.
 pub fn crosses_tenants(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
     if is_related_to_foreign_authority(reader, authority)? {
         return Ok(true);

@@ -11,8 +11,8 @@ use crate::selector::Selector;
 use crate::state::Transition;
 use revoq_rows::{ReadError, Reader};
 
-/// The certificates that a denial may be meant for and would not reach. They are to be suspended before it is proposed.
-/// For a reactivation during a replay: the certificates that stay suspended.
+/// The certificates that a denial may be meant for and would not reach. They are to be suspended before it is
+/// proposed. For a reactivation during a replay: the certificates that stay suspended.
 pub fn precautions(reader: &dyn Reader, operation: &Operation) -> Result<Vec<Certificate>, ReadError> {
     let mut found = match operation {
         Operation::Transition { selector, transition: Transition::Reactivate, .. } => {
@@ -69,7 +69,8 @@ fn possibly_selected(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Cer
             }
             _ => Vec::new(),
         },
-        // An issuing authority too: older audit entries do not always name the authority that issued a certificate.
+        // An issuing authority too: older audit entries do not always name the authority that issued a
+        // certificate.
         Selector::IssuedBefore { tenant, authority: Some(name), time }
             if is_replaying || query::authority(reader, tenant, name)?.is_some() =>
         {
@@ -92,7 +93,8 @@ fn not_filed_under(
     Ok(all.filter(|certificate| certificate.authority.as_ref() != Some(name)).collect())
 }
 
-/// Incomplete certificates whose devices may have received this label on first use. The audit text does not have it.
+/// Incomplete certificates whose devices may have received this label on first use. The audit text does not
+/// have it.
 fn without_label(
     reader: &dyn Reader,
     tenant: &TenantName,

@@ -29,8 +29,8 @@ pub struct Placement {
     pub crosses_tenants: bool,
 }
 
-/// Places a DER leaf in a tenant. `given` are the certificates that came with it; those not on its path are dropped,
-/// and missing ones are taken from the tenant's earlier registrations.
+/// Places a DER leaf in a tenant. `given` are the certificates that came with it; those not on its path are
+/// dropped, and missing ones are taken from the tenant's earlier registrations.
 ///
 /// # Errors
 /// A refusal if the path is denied, or has an intermediate that may not sign certificates.
@@ -79,7 +79,8 @@ fn distinct<'a>(leaf: &[u8], all: impl Iterator<Item = &'a Vec<u8>>) -> Vec<Path
     all.filter(|der| *der != leaf && seen.insert(*der)).filter_map(|der| PathCertificate::new(der)).collect()
 }
 
-/// Refuses a path that is denied. A deleted authority denies only earlier registrations, unless it had been revoked.
+/// Refuses a path that is denied. A deleted authority denies only earlier registrations, unless it had been
+/// revoked.
 fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: Chain) -> Result<(), Error> {
     const NOW: Revision = Revision(u64::MAX - 1);
     let mut admissions = Admissions::new(reader)?;

@@ -23,8 +23,8 @@ pub struct SerialIssuer {
 
 /// The issuers that a name, or the issuer's DER certificate, can mean, in one tenant or in all.
 ///
-/// A name must be that of a trusted external authority. A certificate may also be directly below one. Authorities that issue
-/// here do not count, because all of their serial numbers are registered.
+/// A name must be that of a trusted external authority. A certificate may also be directly below one.
+/// Authorities that issue here do not count, because all of their serial numbers are registered.
 pub fn serial_issuers(
     reader: &dyn Reader,
     scope: Option<&TenantName>,

@@ -1,4 +1,4 @@
-//! Which clients a policy is for.
+//! Policy attachments.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 
 use crate::names::{DeviceName, LabelKey, LabelValue};
 
-/// Which clients of a tenant a policy is for.
+/// The clients of a tenant to which a policy applies.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Attachment {
     /// The clients of one device.

@@ -1,18 +1,18 @@
-//! Topic filters beside topics and beside each other (MQTT 4.7).
+//! Matches topic filters against topics and against each other (MQTT 4.7).
 
-/// A legal topic filter, taken apart for comparison.
+/// A valid topic filter, split for comparison.
 ///
 /// A wildcard at its start matches no topic that begins with `$` ([MQTT-4.7.2-1]).
 #[derive(Clone, Copy)]
 pub(super) struct Filter<'a> {
-    /// The levels that each of its topics has, with `/` between them; `+` matches any one. Never empty, but for
-    /// [`Filter::EVERYTHING`].
+    /// The levels that each of its topics has, with `/` between them; `+` matches any one. Never empty, but
+    /// for [`Filter::EVERYTHING`].
     pub(super) levels: &'a [u8],
     /// Whether other levels may follow.
     pub(super) is_open: bool,
 }
 
-/// How many bytes of a filter's levels and of a topic belong together.
+/// The number of bytes matched so far in a filter's levels and in a topic.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Matched {
     pub(super) levels: usize,
@@ -36,8 +36,8 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// What a SUBSCRIBE with this topic filter asks for: of a shared subscription what stands behind the share name (MQTT
-    /// 4.8.2), or behind `$queue/`, which broker nodes take as well.
+    /// The effective filter of a SUBSCRIBE. For a shared subscription, this is the part after the share name
+    /// (MQTT 4.8.2) or after `$queue/`, which broker nodes also accept.
     pub(super) fn of_subscription(text: &'a [u8]) -> Filter<'a> {
         let behind = match text.strip_prefix(b"$share/") {
             Some(rest) => rest.iter().position(|&byte| byte == b'/').map(|name| &rest[name + 1..]),
@@ -46,7 +46,7 @@ impl<'a> Filter<'a> {
         Filter::of(behind.filter(|behind| !behind.is_empty()).unwrap_or(text))
     }
 
-    /// Goes on comparing with a topic from where both are known to belong together, up to the first difference.
+    /// Resumes the comparison with a topic after the `matched` prefix, up to the first difference.
     #[inline]
     pub(super) fn compare(self, topic: &[u8], mut matched: Matched) -> Matched {
         loop {

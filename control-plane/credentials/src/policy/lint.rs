@@ -1,7 +1,7 @@
 //! Topic filters that are valid but almost certainly not what their author meant.
 //!
-//! MQTT allows quotation marks and `%` in topics, so these filters are accepted. A `deny` with such a filter protects
-//! nothing.
+//! MQTT allows quotation marks and `%` in topics, so these filters are accepted. A `deny` with such a filter
+//! protects nothing.
 
 use std::fmt;
 
@@ -91,7 +91,8 @@ fn intended(filter: &str) -> (String, Vec<String>) {
     (meant, literal)
 }
 
-/// Replaces a placeholder, except where it is part of a variable or of a longer word such as `%c3` or `$devices`.
+/// Replaces a placeholder, except where it is part of a variable or of a longer word such as `%c3` or
+/// `$devices`.
 fn replace(filter: &str, placeholder: &str, variable: &str) -> String {
     let (mut replaced, mut rest) = (String::new(), filter);
     while let Some((before, after)) = rest.split_once(placeholder) {

@@ -1,8 +1,8 @@
 //! Policies: what a client may do.
 //!
-//! A [`Policy`] is a list of statements. An [`Attachment`] says which clients it is for, and [`Policies`] puts
-//! those of one client in order. [`Rules`] are the statements of those policies with that client's own values in
-//! them, and decide on each CONNECT, PUBLISH and SUBSCRIBE.
+//! A [`Policy`] is a list of statements. An [`Attachment`] selects the clients that it applies to, and
+//! [`Policies`] orders the policies of a client. [`Rules`] are those statements with the client's values
+//! substituted. They authorize each CONNECT, PUBLISH and SUBSCRIBE.
 //!
 //! # As text
 //!
@@ -15,18 +15,17 @@
 //! deny publish "a topic with spaces/#" qos 1 retain yes
 //! ```
 //!
-//! - First `allow` or `deny`, then one or more of `connect`, `publish` and `subscribe`, with commas between them. Upper
-//!   and lower case are the same in these words.
-//! - Then a [topic filter](Pattern), unless `connect` stands alone. It stands between `"` if it holds white space or
-//!   begins with `"`; a `"` within is then written twice.
+//! - First `allow` or `deny`, then a comma-separated list of `connect`, `publish` and `subscribe` (any case).
+//! - Then a [topic filter](Pattern), unless `connect` stands alone. It stands between `"` if it holds white
+//!   space or begins with `"`; a `"` within is then written twice.
 //! - Then the conditions `qos 0`, `1` or `2` and `retain yes` or `no`, in any order; see [`Statement`].
-//! - `#` begins a comment at the start of a line, and at the start of any word after it except the topic filter: there
-//!   `#` is the filter that matches every topic.
+//! - `#` begins a comment at the start of a line, and at the start of any word after it except the topic
+//!   filter: there `#` is the filter that matches every topic.
 //!
-//! # What decides
+//! # Evaluation
 //!
-//! The first statement that matches. If none does, the answer is no, also for a client that no policy is for. Only in a tenant
-//! without [any](Policies::are_in_force) may clients do everything.
+//! The first matching statement decides. If none matches, the request is denied, even for a client without a
+//! policy. Clients are unrestricted only in a tenant with no policies [in force](Policies::are_in_force).
 
 mod attachment;
 mod filter;
@@ -80,7 +79,7 @@ impl Policy {
         })
     }
 
-    /// In the order in which they are looked at: 1 to [`STATEMENTS_PER_POLICY_MAX`].
+    /// The statements in evaluation order: 1 to [`STATEMENTS_PER_POLICY_MAX`].
     pub fn statements(&self) -> &[Statement] {
         &self.statements
     }
@@ -104,22 +103,23 @@ fn decode_statements<C>(d: &mut Decoder<'_>, c: &mut C) -> Result<Vec<Statement>
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Statement {
-    /// What it does with a request that it matches.
+    /// The effect on a matching request.
     pub effect: Effect,
-    /// What it is about.
+    /// The actions that the statement applies to.
     pub actions: BTreeSet<Action>,
-    /// The topics that it is about; `None` for CONNECT alone.
+    /// The topics that the statement applies to; `None` for CONNECT alone.
     pub filter: Option<Pattern>,
-    /// An allow is then about this QoS and lower ones, a deny about this QoS and higher ones. Of a SUBSCRIBE, the QoS
-    /// that it asks for counts.
+    /// An allow applies to this QoS and lower, a deny to this QoS and higher. For a SUBSCRIBE, the requested
+    /// QoS counts.
     pub qos: Option<QoS>,
-    /// Of messages, only those whose RETAIN flag is this. Subscriptions have none and match either way.
+    /// Matches only messages with this RETAIN flag. Subscriptions have no such flag and always match.
     pub retain: Option<bool>,
 }
 
 impl Statement {
-    /// From its parts; `None` where they do not go together. There is at least one action. There is a filter exactly
-    /// where PUBLISH or SUBSCRIBE is among them, a QoS only with a filter, and a RETAIN flag only with PUBLISH.
+    /// Builds a statement, or returns `None` if the parts are inconsistent. It needs at least one action, and
+    /// a filter exactly if PUBLISH or SUBSCRIBE is among them. A QoS needs a filter, and a RETAIN flag needs
+    /// PUBLISH.
     pub fn from_parts(
         effect: Effect,
         actions: BTreeSet<Action>,
@@ -135,7 +135,7 @@ impl Statement {
         legal.then_some(Statement { effect, actions, filter, qos, retain })
     }
 
-    /// Whether its topics depend on labels, or on what a credential says.
+    /// Whether the filter depends on labels or credential fields.
     pub(crate) fn needs_details(&self) -> bool {
         self.filter.as_ref().is_some_and(Pattern::needs_details)
     }
@@ -170,12 +170,12 @@ impl<'b, C> Decode<'b, C> for Statement {
     }
 }
 
-/// What a statement does with a request that it matches.
+/// The effect of a statement on a matching request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Effect {
-    /// The client may.
+    /// Allows the request.
     Allow,
-    /// The client may not.
+    /// Denies the request.
     Deny,
 }
 
@@ -208,7 +208,7 @@ impl fmt::Display for Effect {
 
 numbered!(Effect, "effect");
 
-/// What a client asks for.
+/// The operation that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Action {
     /// To begin a session.

@@ -9,10 +9,12 @@ use super::Subject;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::names::{LabelKey, NameError};
 
-/// A topic filter (MQTT 4.7) whose levels may hold variables: `devices/${device}/#`, `pumps/pump-${label.site}/+`.
+/// A topic filter (MQTT 4.7) whose levels may hold variables: `devices/${device}/#`,
+/// `pumps/pump-${label.site}/+`.
 ///
-/// The variables are `${device}`, `${client_id}`, `${username}`, `${tenant}`, `${label.NAME}`, `${cert.cn}` and
-/// `${cert.san.uri}`; [`Subject`] says what they are. `${` always begins one. It has at most [`PATTERN_BYTES_MAX`] bytes.
+/// The variables are `${device}`, `${client_id}`, `${username}`, `${tenant}`, `${label.NAME}`, `${cert.cn}`
+/// and `${cert.san.uri}`; [`Subject`] says what they are. `${` always begins one. It has at most
+/// [`PATTERN_BYTES_MAX`] bytes.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Pattern(Vec<Part>);
 
@@ -22,7 +24,7 @@ enum Part {
     Variable(Variable),
 }
 
-/// Stands for a value that each client has of its own.
+/// A placeholder for a per-client value.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(super) enum Variable {
     Device,
@@ -35,8 +37,9 @@ pub(super) enum Variable {
 }
 
 impl Pattern {
-    /// The topic filter of one client; `None` where one of its variables has no value that can be part of a level. What begins
-    /// with `$` cannot begin the filter: those topics are the node's own, or a share name follows.
+    /// Substitutes a client's values. Returns `None` if a variable has no value that is valid in a level. A
+    /// value starting with `$` cannot begin the filter: it would select system topics or a shared
+    /// subscription.
     pub fn resolve(&self, subject: &Subject<'_>) -> Option<String> {
         let mut filter = String::new();
         for part in &self.0 {
@@ -92,7 +95,7 @@ fn literal(text: &str) -> Option<Part> {
     (!text.is_empty()).then(|| Part::Text(text.to_owned()))
 }
 
-/// No-break spaces, and what has no width: in a filter that somebody pasted they would match no topic that is meant.
+/// No-break and zero-width characters. Pasted into a filter, they keep it from matching the intended topics.
 const LOOKALIKES: [char; 8] =
     ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}', '\u{feff}'];
 
@@ -127,7 +130,7 @@ fn check(filter: &str) -> Result<(), &'static str> {
 impl FromStr for Variable {
     type Err = NameError;
 
-    /// From what stands between `${` and `}`.
+    /// Parses the text between `${` and `}`.
     fn from_str(name: &str) -> Result<Variable, NameError> {
         Ok(match name {
             "device" => Variable::Device,

@@ -8,13 +8,13 @@ use imbl::OrdMap;
 use super::{Attachment, Policy, Statement, TopicMap};
 use crate::names::{DeviceName, Labels, PolicyName};
 
-/// The policies of one tenant, whom each is for, and its topic maps: all that decides which topics a client has. Clones share
-/// what they have in common.
+/// A tenant's policies, attachments and topic maps, which determine the topics that a client can use. Clones
+/// share structure.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policies {
     policies: OrdMap<PolicyName, Arc<Policy>>,
     attached: OrdMap<Attachment, BTreeSet<PolicyName>>,
-    /// By what clients call the topics.
+    /// Keyed by the client-side topic prefix.
     maps: OrdMap<String, Arc<TopicMap>>,
 }
 
@@ -29,12 +29,12 @@ impl Policies {
         self.policies.remove(name);
     }
 
-    /// From now on the policy is for these clients too.
+    /// Attaches a policy.
     pub fn attach(&mut self, name: PolicyName, attachment: Attachment) {
         self.attached.entry(attachment).or_default().insert(name);
     }
 
-    /// Takes one attachment back.
+    /// Removes one attachment.
     pub fn detach(&mut self, name: &PolicyName, attachment: &Attachment) {
         let Some(names) = self.attached.get_mut(attachment) else { return };
         names.remove(name);
@@ -53,7 +53,7 @@ impl Policies {
         self.maps.remove(key);
     }
 
-    /// The topic maps, those that mean more levels first: the first that a topic begins with holds.
+    /// The topic maps, longer prefixes first. The first map that matches a topic applies.
     pub fn maps(&self) -> impl Iterator<Item = &TopicMap> {
         self.maps.values().rev().map(|map| &**map)
     }
@@ -63,16 +63,16 @@ impl Policies {
         self.policies.is_empty() && self.attached.is_empty() && self.maps.is_empty()
     }
 
-    /// Whether a policy is for anybody. Clients may then do only what a statement allows, also those that no policy is for; without
-    /// any they may do everything.
+    /// Whether any policy is attached. If so, all clients, even those without a policy, may do only what a
+    /// statement allows. Otherwise they are unrestricted.
     pub fn are_in_force(&self) -> bool {
         !self.attached.is_empty()
     }
 
-    /// Those for the clients of a device with these labels, in the order in which their statements are looked at: first those
-    /// of the device, then those of its labels by key, and of each key those for its value first, then those of the tenant.
-    /// Several with one attachment are ordered by name. One that is for the client for several reasons is there once, for the
-    /// first: later it could decide nothing any more. Clients without a device have those of the tenant.
+    /// The policies of a device with these labels, in evaluation order: those attached to the device, then to
+    /// its labels by key (exact value first), then to the tenant. Policies with the same attachment are
+    /// ordered by name. A policy attached several times appears only at its first position, since it could
+    /// decide nothing later. Clients without a device get the tenant's policies.
     pub fn of<'a>(&'a self, device: Option<&DeviceName>, labels: &Labels) -> Vec<(Attachment, &'a Policy)> {
         let labels = labels.iter().flat_map(|(key, value)| {
             [Attachment::Label(key.clone(), Some(value.clone())), Attachment::Label(key.clone(), None)]
@@ -90,8 +90,8 @@ impl Policies {
         found
     }
 
-    /// Whether it takes more than the names of device, client and tenant to know what the clients of a device may do: its
-    /// labels, or what its credentials say.
+    /// Whether authorizing a device's clients needs its labels or credential fields, in addition to the
+    /// device, client and tenant names.
     pub fn need_details(&self, device: &DeviceName) -> bool {
         let last = self.attached.range(..Attachment::Tenant).next_back();
         let has_labels = matches!(last, Some((Attachment::Label(..), _)));

@@ -1,18 +1,17 @@
-//! The statements for one client, ready to decide.
+//! Compiled authorization rules.
 
 use std::ops::Range;
 
 use super::filter::{Filter, Matched};
 use super::{Action, Effect, QoS, Statement, Subject};
 
-/// The statements for one client, with its values in the place of variables. Made once for a client; decisions allocate
-/// nothing.
+/// A client's statements with its variables substituted. Compiled once per client; decisions do not allocate.
 ///
-/// The first statement that matches decides; if there is none, the client may not.
+/// The first matching statement decides. If none matches, the request is denied.
 ///
-/// A variable may have no value, a secret one, an empty one, or one with `/`, `+`, `#` or a zero byte. It is then not known
-/// which topics its statement means: an allow matches nothing, and a deny matches everything that its actions are about,
-/// whatever its conditions.
+/// A variable may be unset, secret or empty, or contain `/`, `+`, `#` or a zero byte. The statement's topics
+/// are then unknown: an allow matches nothing, and a deny matches every request for its actions, regardless
+/// of its conditions.
 #[derive(Debug, Clone)]
 pub struct Rules {
     rules: Box<[Rule]>,
@@ -24,27 +23,27 @@ pub struct Rules {
 #[derive(Debug, Clone)]
 struct Rule {
     effect: Effect,
-    /// The [kinds](kind) of requests that it is about.
+    /// The [kinds](kind) of request that the rule applies to.
     kinds: u32,
-    /// Where the levels of its [`Filter`] stand.
+    /// The range of its [`Filter`] in [`Rules::levels`].
     levels: Range<usize>,
     is_open: bool,
     /// How many bytes its levels have in common with those of the rule before it, ...
     shared: usize,
-    /// ... and the byte behind them, if a topic must have the same there.
+    /// ... and the next byte, if a topic must match it exactly.
     next: Option<u8>,
 }
 
-/// Whether a client may, and why.
+/// An authorization decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it may.
+    /// Whether the request is allowed.
     pub allowed: bool,
     /// Which of the statements decided, counted from 0; `None`: none of them matched.
     pub by: Option<usize>,
 }
 
-/// A bit for each kind of request. What an action does not have is 0 or false.
+/// One bit per kind of request. Parameters that an action lacks are 0 or false.
 fn kind(action: Action, qos: QoS, retain: bool) -> u32 {
     1 << (6 * action as u32 + 2 * qos as u32 + u32::from(retain))
 }
@@ -70,8 +69,9 @@ impl Rules {
     /// Whether the client may publish such a message. The topic name is given as text or as its bytes.
     pub fn publish(&self, topic: impl AsRef<[u8]>, qos: QoS, retain: bool) -> Decision {
         let (topic, kind) = (topic.as_ref(), kind(Action::Publish, qos, retain));
-        // Many filters begin alike, for instance with the device's name. So each is compared only from where the one
-        // compared before it failed: `matched` is how far that one got, and `shared` how many bytes both have in common.
+        // Many filters begin alike, for instance with the device's name. So each is compared only from where
+        // the one compared before it failed: `matched` is how far that one got, and `shared` how many bytes
+        // both have in common.
         let (mut matched, mut shared) = (Matched::default(), 0);
         self.first(|rule| {
             shared = rule.shared.min(shared);
@@ -96,9 +96,9 @@ impl Rules {
         })
     }
 
-    /// Whether the client may subscribe to a topic filter, given as text or as its bytes, and legal. An allow must match
-    /// all topics of that filter, a deny only one of them. A shared subscription is judged by the filter behind the share
-    /// name.
+    /// Whether the client may subscribe to a valid topic filter, given as text or bytes. An allow must match
+    /// all of the filter's topics, a deny only one. For a shared subscription, the filter after the share
+    /// name is evaluated.
     pub fn subscribe(&self, filter: impl AsRef<[u8]>, qos: QoS) -> Decision {
         let (wanted, kind) = (Filter::of_subscription(filter.as_ref()), kind(Action::Subscribe, qos, false));
         self.first(|rule| {
@@ -110,7 +110,7 @@ impl Rules {
         })
     }
 
-    /// What the first rule decides that matches.
+    /// The decision of the first matching rule.
     fn first(&self, is_match: impl FnMut(&Rule) -> bool) -> Decision {
         let by = self.rules.iter().position(is_match);
         Decision { allowed: by.is_some_and(|by| self.rules[by].effect == Effect::Allow), by }
@@ -154,7 +154,7 @@ fn kinds(is_meant: impl Fn(Action, QoS, bool) -> bool) -> u32 {
     kinds
 }
 
-/// Whether a statement is about such a request, topics aside.
+/// Whether a statement applies to a request, ignoring the topic.
 fn is_about(statement: &Statement, action: Action, qos: QoS, retain: bool) -> bool {
     let has_qos = match (statement.effect, statement.qos) {
         (_, None) => true,

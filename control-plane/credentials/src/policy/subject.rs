@@ -1,4 +1,4 @@
-//! What is known of a client.
+//! The client attributes that policy variables refer to.
 
 use super::pattern::Variable;
 use crate::names::Labels;
@@ -18,8 +18,8 @@ pub struct Subject<'a> {
     pub labels: &'a Labels,
     /// `${cert.cn}`: the common name in its certificate.
     pub certificate_name: Value<'a>,
-    /// `${cert.san.uri}`: the URI among the alternative names in its certificate. One with `/` cannot be part of a level;
-    /// `urn:uuid:…` has none.
+    /// `${cert.san.uri}`: the URI among the alternative names in its certificate. One with `/` cannot be part
+    /// of a level; `urn:uuid:…` has none.
     pub certificate_uri: Value<'a>,
 }
 
@@ -58,8 +58,8 @@ impl Default for Subject<'_> {
 }
 
 impl Subject<'_> {
-    /// The value of a variable, if it can be part of one level: anything else could reach topics that the filter does not
-    /// mean.
+    /// The value of a variable, if it can be part of one level: anything else could reach topics that the
+    /// filter does not mean.
     pub(super) fn level(&self, variable: &Variable) -> Option<&str> {
         let value = match variable {
             Variable::Device => self.device,

@@ -14,9 +14,9 @@ use crate::names::shorten;
 pub struct PolicyError {
     /// Which line, from 1.
     pub line: usize,
-    /// What stands there, between backticks; `its end` where something is missing.
+    /// The offending text, in backticks; `its end` if something is missing.
     pub found: String,
-    /// What should stand there.
+    /// The expected syntax.
     pub remedy: String,
 }
 
@@ -117,7 +117,7 @@ fn quoted<'a>(mut rest: &'a str, line: &mut Line<'a>) -> Result<String, PolicyEr
     Ok(text)
 }
 
-/// What may follow a topic filter, each once and in any order.
+/// Parses the conditions after a topic filter: each at most once, in any order.
 fn conditions(line: &mut Line<'_>, is_publish: bool) -> Result<(Option<QoS>, Option<bool>), PolicyError> {
     let (mut qos, mut retain) = (None, None);
     while let Some(word) = line.word() {
@@ -143,7 +143,7 @@ fn yes_or_no(word: &str) -> Option<bool> {
     if is_one_of(["yes", "true"]) { Some(true) } else { is_one_of(["no", "false"]).then_some(false) }
 }
 
-/// What is left of a line.
+/// The unparsed rest of a line.
 struct Line<'a> {
     number: usize,
     rest: &'a str,

@@ -1,4 +1,4 @@
-//! Topics that all devices call the same.
+//! Maps common topics to per-device topics.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use revoq_mqtt::ClientMap;
 use super::{Pattern, Subject};
 use crate::names::NameError;
 
-/// Topics that all clients of a tenant call the same, such as `v1/devices/me/#`, and what these are for each of them, such as
+/// Maps topics common to all clients of a tenant, such as `v1/devices/me/#`, to per-client topics, such as
 /// `devices/${device}/#`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct TopicMap {
@@ -18,10 +18,11 @@ pub struct TopicMap {
 }
 
 impl TopicMap {
-    /// From two topic filters that end in `/#` and have no other wildcard. Only the second may have variables.
+    /// From two topic filters that end in `/#` and have no other wildcard. Only the second may have
+    /// variables.
     ///
     /// # Errors
-    /// With the filter that is none.
+    /// Names the invalid filter.
     pub fn new(theirs: &str, ours: &str) -> Result<TopicMap, NameError> {
         let error = |text, rule| NameError::new("topic filter", text, rule);
         let levels =
@@ -41,12 +42,12 @@ impl TopicMap {
         &self.theirs
     }
 
-    /// The filter of the topics as clients call them.
+    /// The client-side topic filter.
     pub fn theirs(&self) -> String {
         format!("{}/#", self.theirs)
     }
 
-    /// The filter of the topics that these are, with variables.
+    /// The mapped topic filter, with variables.
     pub fn ours(&self) -> String {
         format!("{}/#", self.ours)
     }
@@ -61,7 +62,7 @@ impl TopicMap {
     }
 }
 
-/// What stands before `/#`.
+/// The prefix before `/#`.
 fn levels(filter: &str) -> Option<&str> {
     let levels = filter.strip_suffix("/#")?;
     levels.split('/').all(|level| level != "+" && level != "#").then_some(levels)

@@ -17,8 +17,8 @@ use revoq_rows::{ReadError, Reader};
 
 use super::{certificate_der, denied, held_by_fingerprint, horizon, registration, rows, settings, tenant};
 
-/// The part of a broker node's view that some credentials need, loaded from the rows on demand. Verdicts then come from the
-/// same function as in a handshake.
+/// The part of a broker node's view that some credentials need, loaded from the rows on demand. Verdicts then
+/// come from the same function as in a handshake.
 pub struct Admissions<'a> {
     reader: &'a dyn Reader,
     view: View,

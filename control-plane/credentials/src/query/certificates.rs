@@ -15,44 +15,44 @@ use revoq_rows::{ReadError, Reader, decode_row};
 use super::page::{self, Page, PageToken};
 use super::{is_in_use, registration, restored, row};
 
-/// Which certificates a list holds. Those deleted are in none.
+/// Filters a list of certificates. Deleted certificates are never listed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateFilter {
-    /// Of a device.
+    /// Only certificates of this device.
     pub device: Option<DeviceName>,
     /// Below an authority.
     pub authority: Option<AuthorityName>,
-    /// Whose own state this is.
+    /// Only certificates whose own state is this.
     pub state: Option<State>,
 }
 
-/// A certificate and everything that a verdict on it looks at.
+/// The states that determine the verdict on a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
     /// Its own status.
     pub certificate: Status,
-    /// Its device's; `None`: the device is deleted.
+    /// The device's status; `None` if the device is deleted.
     pub device: Option<Status>,
     /// Its authority, those deleted included; `None` for a registered leaf.
     pub authority: Option<Authority>,
-    /// Its tenant's; `None`: there is none.
+    /// The tenant's status; `None` if the tenant does not exist.
     pub tenant: Option<Status>,
 }
 
 impl Standing {
-    /// The worst of the certificate's, its device's and its tenant's.
+    /// The worst of the certificate, device and tenant states.
     pub fn worst(&self) -> State {
         let state = |status: Option<Status>| status.map_or(State::Deleted, |status| status.state);
         effective(effective(self.certificate.state, state(self.device)), state(self.tenant))
     }
 }
 
-/// What brokers see of a certificate: the worse of its own state and that of something above it.
+/// The effective state of a certificate: the worse of its own state and a denial from above.
 pub fn effective(own: State, above: State) -> State {
     if above.is_denied() { own.max(above) } else { own }
 }
 
-/// A certificate, those deleted that an authority issued included until they expire.
+/// Looks up a certificate. A deleted certificate that an authority issued is found until it expires.
 pub fn certificate_by_id(reader: &dyn Reader, id: &CertificateId) -> Result<Option<Certificate>, ReadError> {
     row(reader, &keys::certificate(id))?.map(|certificate| with_der(reader, certificate)).transpose()
 }
@@ -120,8 +120,8 @@ pub enum IssuedBy {
     Companion,
 }
 
-/// The certificates of whatever tenant that an issuer (DER of the Name) is behind, without their DER, those deleted
-/// included.
+/// The certificates of all tenants below an issuer (DER of the Name), without their DER. Includes deleted
+/// certificates.
 pub fn certificates_of_issuer(
     reader: &dyn Reader,
     issuer: &[u8],
@@ -136,7 +136,8 @@ pub fn certificates_of_issuer(
     page::list(reader, prefix, size, token, |key, _| row_by_id(reader, &id_behind(key)?).map(Some))
 }
 
-/// Whether the rule of its authority registered a certificate suspended, and nobody has changed its state since.
+/// Whether the rule of its authority registered a certificate suspended, and nobody has changed its state
+/// since.
 pub fn awaits_approval(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
     if certificate.status.state != State::Suspended {
         return Ok(false);
@@ -155,7 +156,7 @@ pub(crate) fn stays_suspended(reader: &dyn Reader, credential: &Held) -> Result<
         && restored(reader)?.is_some())
 }
 
-/// What a verdict on a certificate looks at.
+/// Reads the states that determine the verdict on a certificate.
 pub fn standing(reader: &dyn Reader, certificate: &Certificate) -> Result<Standing, ReadError> {
     let Certificate { tenant, device, authority, status, .. } = certificate;
     let device: Option<Device> = row(reader, &keys::device(tenant, device))?;
@@ -191,7 +192,7 @@ pub(crate) fn indexed(
     })
 }
 
-/// The row of an index entry; it is there, or the store is inconsistent.
+/// The row that an index entry refers to. A missing row means that the store is inconsistent.
 pub(crate) fn row_by_id(reader: &dyn Reader, id: &CertificateId) -> Result<Certificate, ReadError> {
     row(reader, &keys::certificate(id))?
         .ok_or_else(|| ReadError(format!("an index names certificate {id}, which is not there")))
@@ -232,7 +233,8 @@ pub(super) fn rows_of_device(
     tenant: &TenantName,
     device: &DeviceName,
 ) -> Result<Vec<Certificate>, ReadError> {
-    // A replay that skips missing entries can leave a device with more than the limit. Earlier releases stop at the limit.
+    // A replay that skips missing entries can leave a device with more than the limit. Earlier releases stop
+    // at the limit.
     let reads_all = is_in_use(reader, Feature::DurableRevocation)?;
     let most = if reads_all { usize::MAX } else { CERTIFICATES_PER_DEVICE_MAX as usize };
     rows_of_index(reader, revoq_rows::prefix(keys::of_device(tenant, device)), most)

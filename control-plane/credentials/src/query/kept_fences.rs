@@ -1,4 +1,4 @@
-//! Fences that are over.
+//! Reads the results of completed fences.
 
 use crate::features::Feature;
 use crate::ids::Revision;
@@ -8,7 +8,7 @@ use revoq_rows::{ReadError, Reader};
 
 use super::{row, rows};
 
-/// How far fences are kept. They are from the revision on at which the cluster could.
+/// The range of stored fence results. It starts at the revision at which the cluster began to support them.
 pub fn kept_fences(reader: &dyn Reader) -> Result<KeptFences, ReadError> {
     if let Some(kept) = row(reader, &keys::kept_fences())? {
         return Ok(kept);
@@ -17,7 +17,7 @@ pub fn kept_fences(reader: &dyn Reader) -> Result<KeptFences, ReadError> {
     Ok(KeptFences { until: since.unwrap_or_default(), nodes: 0 })
 }
 
-/// What came of a fence.
+/// The stored result of a fence.
 pub fn kept_fence(reader: &dyn Reader, revision: Revision) -> Result<Option<KeptFence>, ReadError> {
     row(reader, &keys::kept_fence(revision))
 }

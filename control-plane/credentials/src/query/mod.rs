@@ -1,7 +1,7 @@
 //! Reads over the rows. All are of one consistent state: that of the reader.
 //!
-//! Lists come in pages of at most [`PAGE_SIZE_MAX`]; a page token is where the next page begins, so that rows which
-//! are added or removed meanwhile neither repeat nor hide others.
+//! Lists come in pages of at most [`PAGE_SIZE_MAX`]; a page token is where the next page begins, so that rows
+//! which are added or removed meanwhile neither repeat nor hide others.
 
 mod admissions;
 mod certificates;
@@ -90,7 +90,7 @@ pub struct Counts {
     /// The highest number that was given to a node.
     #[n(8)]
     pub last_node: NodeId,
-    /// Absent in rows of before there were any.
+    /// Absent from rows written before passwords were supported.
     #[cbor(n(9), default)]
     pub passwords: u64,
 }
@@ -105,7 +105,7 @@ pub struct TenantCounts {
     pub devices: u64,
     #[n(2)]
     pub certificates: u64,
-    /// Absent in rows of before there were any.
+    /// Absent from rows written before passwords were supported.
     #[cbor(n(3), default)]
     pub passwords: u64,
 }
@@ -135,7 +135,7 @@ pub(crate) fn held_by_fingerprint(
     Ok(token(reader, fingerprint)?.map(|token| Held::Token(Box::new(token))))
 }
 
-/// What a request came to that was carried out before. Refused, if another one had its key.
+/// The stored outcome of a completed request. Refuses a key that a different request has used.
 pub fn answered(reader: &dyn Reader, once: &Once, time: Millis) -> Result<Option<Outcome>, Error> {
     let answered: Option<Answered> = row(reader, &keys::request(&once.key))?;
     let Some(answered) = answered.filter(|answered| time < answered.until) else { return Ok(None) };
@@ -261,7 +261,8 @@ pub fn all_authorities(reader: &dyn Reader) -> Result<Vec<AuthorityView>, ReadEr
     Ok(authorities.iter().map(AuthorityView::from).collect())
 }
 
-/// The status of a credential's device. If the device is deleted, so is the credential, and the status does not matter.
+/// The status of a credential's device. If the device is deleted, so is the credential, and the status does
+/// not matter.
 pub(crate) fn device_status(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -279,7 +280,7 @@ pub fn device(
     row(reader, &keys::device(tenant, name))
 }
 
-/// The devices of a tenant by name; of those, the ones that carry a label.
+/// The devices of a tenant by name, optionally filtered by label.
 pub fn list_devices(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -299,7 +300,7 @@ pub fn list_devices(
     })
 }
 
-/// The first devices whose names begin so.
+/// The first devices whose names start with a prefix.
 pub fn devices_named(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -386,8 +387,8 @@ pub fn administrators(reader: &dyn Reader) -> Result<Vec<Administrator>, ReadErr
     rows(reader, keys::table(keys::ADMINISTRATORS), usize::try_from(ADMINISTRATORS_MAX).unwrap_or(usize::MAX))
 }
 
-/// What goes with a certificate that was registered; `None` for one that was issued here, and for one that the first
-/// release registered, until it is linked.
+/// A certificate's registration. `None` for a certificate issued here, and for one registered by the first
+/// release until it is linked.
 pub fn registration(
     reader: &dyn Reader,
     certificate: &CertificateId,
@@ -411,17 +412,17 @@ pub fn features(reader: &dyn Reader) -> Result<Vec<String>, ReadError> {
     reader.scan(&from, &to, usize::MAX)?.into_iter().map(name).collect()
 }
 
-/// The replica that begins the log of messages; `None` while the cluster has none. It may have been removed since.
+/// The replica that bootstraps the message log; `None` until there is a log. It may have been removed since.
 pub fn messages_founder(reader: &dyn Reader) -> Result<Option<NodeId>, ReadError> {
     row(reader, &keys::messages_founder())
 }
 
-/// The replicas that the cluster is to have. None: nobody has said so yet.
+/// The desired replica membership; empty if it was never set.
 pub fn seats(reader: &dyn Reader) -> Result<Vec<Seat>, ReadError> {
     Ok(row(reader, &keys::seats())?.unwrap_or_default())
 }
 
-/// What the cluster was restored from, until the audit log of the lost one was replayed.
+/// The state of a restore, until the lost cluster's audit log has been replayed.
 pub fn restored(reader: &dyn Reader) -> Result<Option<Restored>, ReadError> {
     row(reader, &keys::restored())
 }

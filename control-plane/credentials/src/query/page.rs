@@ -8,8 +8,8 @@ use crate::limits::{PAGE_SIZE_MAX, count};
 use crate::names::NameError;
 use revoq_rows::{ReadError, Reader};
 
-/// Rows that a page looks at, for each row that it may hold, before it ends early: a filter that matches little
-/// costs many short calls rather than one long one.
+/// Rows that a page looks at, for each row that it may hold, before it ends early: a filter that matches
+/// little costs many short calls rather than one long one.
 const LOOK_FACTOR: usize = count!(20, model: 2);
 
 /// A part of a list.
@@ -22,16 +22,16 @@ pub struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// Turns each item into another.
+    /// Maps each item with a fallible function.
     ///
     /// # Errors
-    /// The first that one of them gives.
+    /// The first error that `turn` returns.
     pub fn try_map<U, E>(self, turn: impl FnMut(T) -> Result<U, E>) -> Result<Page<U>, E> {
         Ok(Page { items: self.items.into_iter().map(turn).collect::<Result<_, _>>()?, next: self.next })
     }
 }
 
-/// Where a page begins: after a key. Opaque text to the one who asks.
+/// The key after which a page starts. Opaque to the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageToken(Vec<u8>);
 
@@ -55,7 +55,7 @@ impl FromStr for PageToken {
     }
 }
 
-/// A page of the rows below a prefix. `item` turns a row into an item, or passes over it.
+/// A page of the rows under a prefix. `item` converts a row or skips it.
 pub(super) fn list<T>(
     reader: &dyn Reader,
     prefix: Vec<u8>,

@@ -1,4 +1,4 @@
-//! Reads of passwords. Those deleted are gone.
+//! Reads passwords. Deleted passwords have no row.
 
 use crate::ids::Fingerprint;
 use crate::keys;
@@ -14,9 +14,9 @@ use super::row;
 /// Which passwords a list holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PasswordFilter {
-    /// Of a device.
+    /// Only passwords of this device.
     pub device: Option<DeviceName>,
-    /// Whose own state this is.
+    /// Only passwords whose own state is this.
     pub state: Option<State>,
 }
 
@@ -68,7 +68,7 @@ pub fn list_passwords(
     })
 }
 
-/// The row of an index entry; it is there, or the store is inconsistent.
+/// The row that an index entry refers to. A missing row means that the store is inconsistent.
 fn named(reader: &dyn Reader, tenant: &TenantName, key: &[u8], bytes: &[u8]) -> Result<Password, ReadError> {
     let username: Username = decode_row(key, bytes)?;
     password(reader, tenant, &username)?

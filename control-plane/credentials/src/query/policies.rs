@@ -23,7 +23,7 @@ pub fn policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<Policy>,
     rows(reader, keys::policies(tenant), POLICIES_PER_TENANT_MAX)
 }
 
-/// Whom the policies of a tenant are for, or one of them; a limit bounds their number.
+/// The attachments of a tenant's policies, or of one policy. A limit bounds their number.
 pub fn attachments(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -34,7 +34,7 @@ pub fn attachments(
     Ok(all)
 }
 
-/// The same in pages, of one policy.
+/// A page of one policy's attachments.
 pub fn list_attachments(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -64,12 +64,12 @@ pub fn attachment_count(reader: &dyn Reader, tenant: &TenantName) -> Result<u64,
     Ok(row(reader, &keys::attachment_count(tenant))?.unwrap_or_default())
 }
 
-/// The topic maps of a tenant, by what clients call the topics; a limit bounds their number.
+/// A tenant's topic maps, ordered by client-side prefix. A limit bounds their number.
 pub fn topic_maps(reader: &dyn Reader, tenant: &TenantName) -> Result<Vec<TopicMap>, ReadError> {
     rows(reader, keys::topic_maps(tenant), TOPIC_MAPS_PER_TENANT_MAX)
 }
 
-/// All that clients of a tenant are judged by, as broker nodes have it.
+/// A tenant's policies, attachments and topic maps, as broker nodes see them.
 pub fn policies_in_force(reader: &dyn Reader, tenant: &TenantName) -> Result<Policies, ReadError> {
     let mut all = Policies::default();
     for policy in policies(reader, tenant)? {

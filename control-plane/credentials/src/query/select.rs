@@ -1,4 +1,4 @@
-//! What a selector names.
+//! Resolves selectors.
 
 use crate::held::Held;
 use crate::ids::Fingerprint;
@@ -16,14 +16,14 @@ use super::passwords::{password, passwords_of_device};
 use super::tokens::{token_by_id, tokens_of_device};
 use super::{authority, device, row, tenant};
 
-/// What a selector names.
+/// The objects that a selector matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
     /// Credentials; of a device, with the device.
     Credentials {
-        /// Where the selector names a device.
+        /// The device, if the selector names one.
         device: Option<Box<Device>>,
-        /// Which.
+        /// The matching credentials.
         credentials: Vec<Held>,
     },
     /// A tenant, with everything below it.
@@ -33,7 +33,7 @@ pub enum Selection {
 }
 
 impl Selection {
-    /// Of the credentials that it names one by one.
+    /// The fingerprints of the individually selected credentials.
     pub fn fingerprints(&self) -> Vec<Fingerprint> {
         match self {
             Selection::Credentials { credentials, .. } => credentials.iter().map(Held::fingerprint).collect(),
@@ -42,8 +42,8 @@ impl Selection {
     }
 }
 
-/// What a selector names; refused where that is nothing, or more than [`SELECTOR_MATCH_MAX`] credentials. A device
-/// may have no credentials.
+/// Resolves a selector. Refuses one that matches nothing or more than [`SELECTOR_MATCH_MAX`] credentials. A
+/// selected device may have no credentials.
 pub fn select(reader: &dyn Reader, selector: &Selector) -> Result<Selection, Error> {
     match selector {
         Selector::Tenant(name) => {
@@ -125,7 +125,7 @@ fn held_by(reader: &dyn Reader, tenant: &TenantName, device: &DeviceName) -> Res
     Ok(held(certificates).chain(passwords).chain(tokens).collect())
 }
 
-/// The credentials of the devices that an index of labels names; stops after the first too many.
+/// The credentials of the devices in a label index. Stops once the limit is exceeded.
 fn with_label(reader: &dyn Reader, tenant: &TenantName, prefix: Vec<u8>) -> Result<Vec<Held>, ReadError> {
     const DEVICES_AT_ONCE: usize = count!(1_000, model: 2);
     let (mut from, to) = revoq_rows::prefix(prefix);

@@ -1,4 +1,4 @@
-//! Browsers that administrators let in.
+//! Browser sign-ins of administrators.
 
 use crate::ids::Fingerprint;
 use crate::keys;
@@ -8,12 +8,12 @@ use revoq_rows::{ReadError, Reader};
 
 use super::{row, rows};
 
-/// The browser that shows this link or cookie.
+/// The sign-in with this link or cookie fingerprint.
 pub fn sign_in(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<SignIn>, ReadError> {
     row(reader, &keys::sign_in(fingerprint))
 }
 
-/// All of them, also those that have ended and are not forgotten yet.
+/// All sign-ins, including ended ones that have not been pruned.
 pub fn sign_ins(reader: &dyn Reader) -> Result<Vec<SignIn>, ReadError> {
     rows(reader, keys::table(keys::SIGN_INS), usize::try_from(SIGN_INS_MAX).unwrap_or(usize::MAX))
 }

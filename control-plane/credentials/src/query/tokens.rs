@@ -1,4 +1,4 @@
-//! Reads of tokens. Those deleted are gone.
+//! Reads tokens. Deleted tokens have no row.
 
 use crate::ids::{Fingerprint, TokenId};
 use crate::keys;
@@ -14,9 +14,9 @@ use super::{row, rows};
 /// Which tokens a list holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TokenFilter {
-    /// Of a device.
+    /// Only tokens of this device.
     pub device: Option<DeviceName>,
-    /// Whose own state this is.
+    /// Only tokens whose own state is this.
     pub state: Option<State>,
 }
 
@@ -25,7 +25,7 @@ pub fn token(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<To
     row(reader, &keys::token(fingerprint))
 }
 
-/// The token that people call so.
+/// The token with this id.
 pub fn token_by_id(reader: &dyn Reader, id: &TokenId) -> Result<Option<Token>, ReadError> {
     Ok(rows(reader, keys::token_by_id(id), 1)?.pop())
 }

@@ -37,8 +37,8 @@ pub fn is_migrated(reader: &dyn Reader) -> Result<bool, ReadError> {
     Ok(repair(reader)?.next.is_none())
 }
 
-/// Whether [`Operation::Repair`](crate::Operation::Repair) has work to do: the migration is unfinished, or denials were
-/// pruned at a time that has not come.
+/// Whether [`Operation::Repair`](crate::Operation::Repair) has work to do: the migration is unfinished, or
+/// denials were pruned at a time that has not come.
 pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError> {
     Ok(!is_migrated(reader)? || horizon(reader)? > now)
 }
@@ -60,7 +60,8 @@ pub fn next_to_link(
     row(reader, &keys::authority(&tenant, &name))
 }
 
-/// Whether every registered certificate is known to be linked to the authorities of a tenant that are above it.
+/// Whether every registered certificate is known to be linked to the authorities of a tenant that are above
+/// it.
 pub fn is_linked(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
     Ok(is_migrated(reader)? && next_to_link(reader, Some(tenant))?.is_none())
 }

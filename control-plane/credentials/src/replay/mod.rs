@@ -1,8 +1,9 @@
 //! Replaying the audit log of a lost cluster in one that was restored from an earlier backup.
 //!
-//! An entry's *record* is the operation that repeats it. Records contain no secrets and no policies, so every denial can be
-//! repeated together with what it selects: tenants, devices, certificates and external authorities. The operator is told
-//! about the rest. Entries that earlier releases wrote have no record, and [`prose`] reads their text instead.
+//! An entry's *record* is the operation that repeats it. Records contain no secrets and no policies, so every
+//! denial can be repeated together with what it selects: tenants, devices, certificates and external
+//! authorities. The operator is told about the rest. Entries that earlier releases wrote have no record, and
+//! [`prose`] reads their text instead.
 
 mod prose;
 

@@ -1,7 +1,7 @@
 //! Reads the text of audit entries that have no record.
 //!
-//! Releases before format 3 wrote this text, so it never changes. It lacks a certificate's DER and often its authority;
-//! [`plan::precautions`](crate::plan::precautions) makes up for that.
+//! Releases before format 3 wrote this text, so it never changes. It lacks a certificate's DER and often its
+//! authority; [`plan::precautions`](crate::plan::precautions) makes up for that.
 
 use crate::command::Operation;
 use crate::ids::{Fingerprint, Millis, NodeId};
@@ -24,7 +24,7 @@ pub(crate) fn operation(entry: &AuditEntry) -> Option<Operation> {
         "reactivate" => transition(subject, Transition::Reactivate)?,
         "delete" => transition(subject, Transition::Delete)?,
         "revoke" => transition(subject, Transition::Revoke(reason(detail)?))?,
-        // The one before must not come back; the new one is known to nobody here.
+        // The previous password must stay invalid, and the new one is unknown.
         "password.set" if !before.is_empty() => transition(subject, Transition::Delete)?,
         "issue" | "register" | "register.on-approval" | "register.on-first-use" | "recall" => {
             Operation::Recall { certificate: Box::new(certificate(entry)?) }
@@ -61,7 +61,7 @@ fn reason(detail: &str) -> Option<RevocationReason> {
     RevocationReason::ALL.into_iter().find(|reason| reason.to_string() == name)
 }
 
-/// What a subject names, as [`Selector`] and [`Held`](crate::Held) write it.
+/// Parses a subject as written by [`Selector`] and [`Held`](crate::Held).
 fn selector(subject: &str) -> Option<Selector> {
     let (kind, rest) = subject.split_once(' ')?;
     let (first, after) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -163,7 +163,7 @@ fn administrator(entry: &AuditEntry) -> Option<Administrator> {
     })
 }
 
-/// Of one who is bound to a tenant, that too.
+/// Parses an administrator's name, and its tenant if it is bound to one.
 fn named_administrator(subject: &str) -> Option<(Option<TenantName>, &str)> {
     let name = subject.strip_prefix("administrator ")?;
     match name.split_once('/') {

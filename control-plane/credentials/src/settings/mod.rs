@@ -12,32 +12,32 @@ use crate::outcome::Refusal;
 pub use values::format_duration;
 use values::{boolean, range};
 
-/// Whether clients show a certificate.
+/// Whether clients must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ClientCertificate {
-    /// Not asked for.
+    /// Not requested.
     Off,
-    /// Asked for; clients without one are let in.
+    /// Requested, but clients without one are accepted.
     Optional,
     /// Clients without one are refused, and cut when the setting becomes this.
     Required,
 }
 
-/// What becomes of clients that show no credential.
+/// The handling of clients without a credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Anonymous {
     /// They are refused, and cut when the setting becomes this.
     Refuse,
-    /// They are let in.
+    /// They are accepted.
     Allow,
-    /// They are let in, and so is everybody whose username and password in CONNECT do not hold: nobody looks at them.
+    /// They are accepted, and so are clients with an invalid username or password in CONNECT.
     Unchecked,
 }
 
-/// What becomes of a PUBLISH that a policy denies, where the client cannot be told: before MQTT 5.0.
+/// The handling of a denied PUBLISH before MQTT 5.0, where the client cannot be notified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DeniedPublish {
-    /// It is acknowledged, and goes to nobody.
+    /// The message is acknowledged and dropped.
     Acknowledge,
     /// The connection ends.
     Disconnect,
@@ -46,7 +46,7 @@ pub enum DeniedPublish {
 /// How long a broker serves existing sessions after its lease has lapsed. Ordered: `Never` is the longest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StaleGrace {
-    /// So long.
+    /// For this duration.
     Bounded(Duration),
     /// For ever: the fence cannot confirm such a node by time.
     Never,
@@ -73,7 +73,7 @@ pub enum Keeping {
 /// The key of [`Settings::message_access`].
 pub(crate) const MESSAGE_ACCESS: &str = "message_access";
 
-/// Whether administrators have to do with the messages of clients.
+/// Administrators' access to client messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MessageAccess {
     /// As [`MessageAccess::Refuse`], and retained messages are listed without their payloads.
@@ -87,11 +87,11 @@ pub enum MessageAccess {
 /// The settings in force. `Display` of a value is what the parser takes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// What becomes of clients that show no credential.
+    /// The handling of clients without a credential.
     pub anonymous: Anonymous,
-    /// Whether clients show a certificate.
+    /// Whether clients must present a certificate.
     pub client_certificate: ClientCertificate,
-    /// What a client of MQTT 3.1 or 3.1.1 gets for a PUBLISH that a policy denies.
+    /// The handling of a denied PUBLISH from an MQTT 3.1 or 3.1.1 client.
     pub denied_publish: DeniedPublish,
     /// For how long a view may be used after the broker asked for the lease.
     pub lease: Duration,
@@ -101,7 +101,7 @@ pub struct Settings {
     pub sessions: Keeping,
     /// How long existing sessions outlive the lease.
     pub stale_grace: StaleGrace,
-    /// What happens to new sessions after the lease.
+    /// The handling of new sessions after the lease expires.
     pub stale_new: StaleNew,
     /// When the socket of a cut session is reset if it has not closed by itself.
     pub cut_deadline: Duration,
@@ -136,17 +136,18 @@ pub struct Definition {
     pub key: &'static str,
     /// Its default, as text.
     pub default: &'static str,
-    /// What holds in a cluster that has never set it: the default, or what the release did that founded it.
+    /// The value in a cluster that never set it: the default, or the behavior of the release that
+    /// bootstrapped the cluster.
     pub unset: &'static str,
-    /// What a node must know to obey it; `None`: every release does.
+    /// The feature that a node needs to apply the setting; `None` if every release supports it.
     feature: Option<Feature>,
-    /// What it does, and which values it takes.
+    /// A description of the setting and its values.
     pub description: &'static str,
     set: fn(&mut Settings, &str) -> Result<(), String>,
     show: fn(&Settings) -> String,
 }
 
-/// A value that a setting does not take, or a key that is none.
+/// An invalid value or an unknown key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("setting {key} cannot be `{value}`: {remedy}")]
 pub struct SettingError {
@@ -154,7 +155,7 @@ pub struct SettingError {
     pub key: String,
     /// The value.
     pub value: String,
-    /// What it takes.
+    /// The accepted values.
     pub remedy: String,
 }
 
@@ -279,7 +280,7 @@ pub fn definitions() -> &'static [Definition] {
     &DEFINITIONS
 }
 
-/// What a node must know to obey a setting; `None`: every release does, or there is no such setting.
+/// The feature that a setting needs; `None` if every release supports it or the key is unknown.
 pub(crate) fn feature(key: &str) -> Option<Feature> {
     DEFINITIONS.iter().find(|definition| definition.key == key)?.feature
 }
@@ -378,8 +379,9 @@ impl fmt::Display for StaleNew {
     }
 }
 
-/// The value in the form that `apply` takes in every release. Of a duration that is one number with one unit, so `1m 30s`
-/// becomes `90s`. A value that `apply` takes as it is, or refuses in any form, stays as it was typed.
+/// Converts a value to the form that `apply` accepts in every release. A duration becomes one number with one
+/// unit, so `1m 30s` becomes `90s`. A value that `apply` already accepts, or refuses in any form, is
+/// unchanged.
 pub fn replicated(key: &str, value: String) -> String {
     let is_taken = |value: &str| Settings::default().set(key, Some(value)).is_ok();
     if is_taken(&value) {

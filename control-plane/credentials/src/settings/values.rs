@@ -1,4 +1,4 @@
-//! Parsers and printers of setting values. Errors are remedies: what the setting takes.
+//! Parses and prints setting values. Errors describe the accepted values.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -82,7 +82,8 @@ pub(super) fn grace(text: &str, place: &mut StaleGrace) -> Result<(), String> {
     Ok(())
 }
 
-/// As the first release reads it, and no more: replicas that differ in what they take differ in their state, and stop.
+/// Accepts exactly the first release's syntax. Replicas that accepted different values would diverge and
+/// stop.
 fn duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);

@@ -1,4 +1,4 @@
-//! The subject alternative name by which a certificate that we issue says whose it is.
+//! The subject alternative name that identifies the device of an issued certificate.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,16 +7,16 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use crate::names::{DeviceName, NameError, TenantName};
 
-/// What a device's name has in the URI as `%` and two digits: everything but the unreserved characters of RFC 3986, `:` and
-/// `@`. A comma would be allowed, but many tools print alternative names with commas between them.
+/// The characters that are percent-encoded in a device name: all but the unreserved characters of RFC 3986,
+/// `:` and `@`. A comma would be legal, but many tools use it to separate alternative names.
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
 
-/// `urn:revoq:<tenant>:<device>`. A tenant's name has no colon; a device's may. The device's name is percent-encoded
-/// (RFC 3986 section 2.1), in one way only: another spelling is not a device's URI.
+/// `urn:revoq:<tenant>:<device>`. A tenant's name has no colon; a device's may. The device's name is
+/// percent-encoded (RFC 3986 section 2.1), in one way only: another spelling is not a device's URI.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DeviceUri {
-    /// Where the device lives.
+    /// The device's tenant.
     pub tenant: TenantName,
     /// Its name.
     pub device: DeviceName,

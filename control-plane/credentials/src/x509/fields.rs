@@ -1,4 +1,4 @@
-//! What a certificate says of its owner, for names that are made of it.
+//! The certificate fields from which device names and labels are derived.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,16 +12,17 @@ use super::spellings::shown_name;
 use super::{X509Error, describe, field};
 use crate::names::NameError;
 
-/// A value in a certificate: `cn`, `dn.OU`, `san.dns`, `san.uri` or `san.email`. Where there are several, it is the first.
+/// A value in a certificate: `cn`, `dn.OU`, `san.dns`, `san.uri` or `san.email`. Where there are several, it
+/// is the first.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Field {
     /// An attribute of the subject, by its short name or OID.
     Subject(String),
     /// A DNS name among the subject alternative names.
     Dns,
-    /// A URI there.
+    /// A URI among the subject alternative names.
     Uri,
-    /// An e-mail address there.
+    /// An email address among the subject alternative names.
     Email,
 }
 
@@ -59,10 +60,10 @@ impl fmt::Display for Field {
 pub struct Fields(Vec<(Field, String)>);
 
 impl Fields {
-    /// Of a certificate in DER.
+    /// Reads the fields of a DER certificate.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The certificate is malformed.
     pub fn of(der: &[u8]) -> Result<Fields, X509Error> {
         let (_, certificate) =
             X509Certificate::from_der(der).map_err(|error| X509Error::Malformed(describe(error)))?;

@@ -1,4 +1,4 @@
-//! Public keys: what they are called, and which of them a device can authenticate with.
+//! Public key types, and which of them a device can authenticate with.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 
 use super::dotted;
 
-/// What brokers verify signatures of, for people.
+/// The supported key types, for messages.
 pub const KEYS_TAKEN: &str = "brokers take RSA of 2048 to 8192 bits, P-256, P-384, P-521, Ed25519 and ML-DSA";
 
 const RSA: &str = "1.2.840.113549.1.1.1";
@@ -18,8 +18,8 @@ const RSA_BITS_MAX: usize = 8_192;
 
 type Reads = Option<&'static dyn VerificationAlgorithm>;
 
-/// Algorithms by their OIDs, or by that of their curve, that certificates of devices come with; and what reads those that
-/// rustls verifies signatures of.
+/// Key algorithms by OID or curve OID, each with its name and, if rustls supports it, an algorithm that
+/// parses the key.
 static KINDS: [(&str, &str, Reads); 19] = [
     (RSA, "RSA", Some(&signature::RSA_PSS_2048_8192_SHA256)),
     ("1.2.840.10045.3.1.7", "P-256", Some(&signature::ECDSA_P256_SHA256_ASN1)),
@@ -46,7 +46,7 @@ static KINDS: [(&str, &str, Reads); 19] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key {
     name: &'static str,
-    /// Of RSA, the length of the modulus.
+    /// The modulus length of an RSA key.
     bits: Option<usize>,
     can_authenticate: bool,
 }
@@ -67,7 +67,7 @@ impl Key {
         let Some((_, name, reads)) = KINDS.iter().find(|(known, ..)| *known == oid) else {
             return Key { name: "unknown key", bits: None, can_authenticate: false };
         };
-        // The identifier must be as the standards have it, byte by byte: RSA with NULL, the others without anything.
+        // The identifier must match the standards exactly: NULL parameters for RSA, no extra ones otherwise.
         let is_usual = match &parsed {
             Ok(PublicKey::RSA(_)) => parameters.is_some_and(|parameters| parameters.tag() == Tag::Null),
             Ok(PublicKey::EC(_)) => true,
@@ -94,7 +94,7 @@ impl fmt::Display for Key {
     }
 }
 
-/// Of a big-endian number, leading zeros aside.
+/// The bit length of a big-endian number, ignoring leading zeros.
 fn bit_length(number: &[u8]) -> usize {
     let start = number.iter().position(|&byte| byte != 0).unwrap_or(number.len());
     match &number[start..] {

@@ -1,5 +1,5 @@
-//! Certificates as bytes: a strict parser that takes whatever may be a client's leaf (self-signed, CA:TRUE and
-//! X.509 v1 included) and says what is wrong with the rest. Whom to trust is decided elsewhere.
+//! A strict certificate parser. It accepts any possible client leaf, including self-signed, CA:TRUE and X.509
+//! v1 certificates, and explains each rejection. Trust is decided elsewhere.
 
 mod device_uri;
 mod fields;
@@ -34,7 +34,7 @@ pub(crate) use signature::is_signed_with;
 pub use spellings::{spellings, without_label};
 pub use twin::twin;
 
-/// What a certificate says.
+/// A parsed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parsed {
     /// SHA-256 of the DER.
@@ -57,7 +57,7 @@ pub struct Parsed {
     pub not_after: Millis,
     /// The subject's public key, DER of the `SubjectPublicKeyInfo`.
     pub spki: Vec<u8>,
-    /// What key that is.
+    /// The type of the public key.
     pub key: Key,
     /// 1, 2 or 3.
     pub version: u8,
@@ -86,7 +86,7 @@ pub enum X509Error {
     /// PEM where DER is wanted.
     #[error("the certificate is PEM where DER is wanted; convert it with `openssl x509 -outform der`")]
     Pem,
-    /// More than one certificate, or garbage behind it.
+    /// More than one certificate, or trailing garbage.
     #[error("{0} bytes follow the certificate; give exactly one certificate in DER")]
     TrailingBytes(usize),
     /// Not a certificate.
@@ -95,9 +95,9 @@ pub enum X509Error {
     /// A field of the certificate cannot be used.
     #[error("the certificate's {field} cannot be used: {problem}")]
     Field {
-        /// Which.
+        /// The field's name.
         field: &'static str,
-        /// Why.
+        /// The reason.
         problem: String,
     },
 }

@@ -22,7 +22,8 @@ pub(super) const TYPES: [(&str, &str); 11] = [
     ("2.5.4.5", "serialNumber"),
 ];
 
-/// A name as an RFC 4514 string: the last RDN first, `,` between them, `+` within one that has several values.
+/// A name as an RFC 4514 string: the last RDN first, `,` between them, `+` within one that has several
+/// values.
 pub fn name_text(name: &X509Name<'_>) -> String {
     let mut rdns: Vec<String> =
         name.iter_rdn().map(|rdn| rdn.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
@@ -34,7 +35,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let name = attribute_name(attribute);
     let value = match value_text(attribute) {
         Some(text) => escape(&text),
-        // Of a type without a text form: its BER encoding, RFC 4514 section 2.4.
+        // A type without a text form is written in BER (RFC 4514 section 2.4).
         None => format!("#{}", to_hex(&attribute.attr_value().to_der_vec().unwrap_or_default())),
     };
     format!("{name}={value}")
@@ -46,32 +47,32 @@ pub(super) fn attribute_name(attribute: &AttributeTypeAndValue<'_>) -> String {
     TYPES.iter().find(|(known, _)| *known == oid).map_or_else(|| oid.clone(), |(_, name)| (*name).to_owned())
 }
 
-/// Whether an attribute's type can be called that.
+/// Whether a name is a valid attribute type.
 pub(super) fn is_attribute(name: &str) -> bool {
     let is_oid = name.contains('.') && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     is_oid || TYPES.iter().any(|(_, known)| *known == name)
 }
 
-/// The DER of a Name as [`name_text`]; `None` for what is none.
+/// Formats the DER of a Name with [`name_text`]; `None` if it is malformed.
 pub fn name_text_of(der: &[u8]) -> Option<String> {
     X509Name::from_der(der).ok().map(|(_, name)| name_text(&name))
 }
 
-/// The text of an attribute's value, where it is of a type of texts.
+/// The text of an attribute's value, if it has a string type.
 pub fn value_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     text_of(attribute.attr_value().tag(), attribute.as_slice())
 }
 
-/// What a string type's contents say, as openssl shows them.
+/// Decodes the contents of a string type as OpenSSL does.
 pub(super) fn text_of(tag: Tag, contents: &[u8]) -> Option<String> {
     let latin = || contents.iter().copied().map(char::from).collect();
     match tag {
         Tag::Utf8String => String::from_utf8(contents.to_vec()).ok(),
-        // They are ASCII, and what is beyond that is in the wild all the same.
+        // These types are ASCII, but other bytes occur in practice.
         Tag::NumericString | Tag::PrintableString | Tag::Ia5String | Tag::VisibleString => {
             Some(String::from_utf8(contents.to_vec()).unwrap_or_else(|_| latin()))
         }
-        // Nobody writes T.61: it is ISO 8859-1 in fact.
+        // In practice this type holds ISO 8859-1, not T.61.
         Tag::T61String => Some(latin()),
         Tag::BmpString => {
             let (units, []) = contents.as_chunks() else { return None };
@@ -102,8 +103,8 @@ pub(super) fn escape(text: &str) -> String {
     escaped
 }
 
-/// What the spellings of one name have in common: escapes and quotes undone, lower case, no spaces around `,` and
-/// `=`. To compare and to hash, not to show.
+/// The normal form of a name: unescaped, unquoted, lowercase, and without spaces around `,` and `=`. For
+/// comparison and hashing, not for display.
 pub(crate) fn normal_form(text: &str) -> String {
     rdns(text).join("\n")
 }
@@ -137,7 +138,7 @@ fn rdns(text: &str) -> Vec<String> {
     rdns.iter().map(|rdn| normal_rdn(&String::from_utf8_lossy(rdn))).collect()
 }
 
-/// What follows a backslash: two hexadecimal digits, or a character that stands for itself.
+/// Decodes the escape after a backslash: two hexadecimal digits, or a literal character.
 pub(super) fn unescape(rest: &mut std::str::Bytes<'_>) -> u8 {
     let digit = |byte: Option<u8>| byte.and_then(|byte| char::from(byte).to_digit(16));
     let mut ahead = rest.clone();

@@ -44,8 +44,8 @@ impl Outline {
 
 /// Identifies the private key behind a DER certificate.
 ///
-/// Public keys that one private key can sign for have the same id: an elliptic curve point, compressed or not, and its
-/// negation share their x coordinate, and RSA keys with different exponents share their modulus.
+/// Public keys that one private key can sign for have the same id: an elliptic curve point, compressed or
+/// not, and its negation share their x coordinate, and RSA keys with different exponents share their modulus.
 pub fn key_id(der: &[u8]) -> Option<Fingerprint> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let key = certificate.public_key();

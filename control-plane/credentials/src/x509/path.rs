@@ -1,4 +1,4 @@
-//! Whether an authority vouches for a leaf, by RFC 5280 section 6.
+//! Certificate path validation (RFC 5280 section 6).
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use crate::ids::Millis;
 pub(super) const ABOVE_EXPIRED: &str = "a certificate above it has expired";
 pub(super) const ABOVE_NOT_VALID_YET: &str = "a certificate above it is not valid yet";
 
-/// Verifies the path from a leaf through intermediate certificates to an authority (all DER). Unlike
-/// [`is_signed_by`](super::is_signed_by) it tells whom to trust: weak signatures, constraints that are broken, certificates of
-/// authorities and of other uses than client authentication are refused.
+/// Verifies the path from a leaf through intermediates to an authority (all DER). Unlike
+/// [`is_signed_by`](super::is_signed_by), this establishes trust: it rejects weak signatures, violated
+/// constraints, and leaves that are CAs or not valid for client authentication.
 ///
 /// # Errors
-/// What is wrong, for people.
+/// A human-readable reason.
 pub fn verify_path(
     leaf: &[u8],
     intermediates: &[Vec<u8>],

@@ -1,4 +1,4 @@
-//! Who signed a certificate.
+//! Identifies the signer of a certificate.
 
 use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use x509_parser::certificate::X509Certificate;
@@ -6,7 +6,7 @@ use x509_parser::prelude::FromDer;
 
 use super::Outline;
 
-/// What authorities sign with, weak kinds included: this tells who signed, and not whom to trust. The usual ones first.
+/// Signature algorithms, common ones first. Weak ones are included: this identifies the signer, not trust.
 static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
     &signature::ECDSA_P256_SHA256_ASN1,
     &signature::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY,
@@ -33,8 +33,8 @@ static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
     &signature::ML_DSA_87,
 ];
 
-/// Whether one certificate (DER) was signed by the key of another, and names it as its issuer. Names alone do not tell: an
-/// authority that is renewed with a new key keeps its name.
+/// Whether one certificate (DER) was signed by the key of another, and names it as its issuer. Names alone do
+/// not tell: an authority that is renewed with a new key keeps its name.
 pub fn is_signed_by(certificate: &[u8], signer: &[u8]) -> bool {
     let (Some(signed), Some(signer)) = (Outline::of(certificate), Outline::of(signer)) else { return false };
     signed.issuer == signer.subject && is_signed_with(certificate, &signer.public_key)

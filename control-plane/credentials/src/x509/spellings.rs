@@ -1,8 +1,9 @@
-//! The ways in which one issuer's name may stand in the rows.
+//! The possible spellings of an issuer's name in the rows.
 //!
-//! Rows are found by the text of their issuer in its normal form. People paste what openssl, Windows and browsers show; the
-//! first release stored a value in `T61String` or `BMPString` as the hexadecimal digits of its contents. A name is therefore
-//! looked for in each of these spellings. `apply` does not do that: it must find what the first release finds.
+//! Rows are found by the text of their issuer in its normal form. People paste what openssl, Windows and
+//! browsers show; the first release stored a value in `T61String` or `BMPString` as the hexadecimal digits of
+//! its contents. A name is therefore looked for in each of these spellings. `apply` does not do that: it must
+//! find what the first release finds.
 
 use x509_parser::asn1_rs::{Any, FromDer, Tag};
 
@@ -10,8 +11,8 @@ use super::name::{TYPES, escape, text_of, unescape};
 use crate::ids::{hex_bytes, to_hex};
 use crate::limits::DISTINGUISHED_NAME_BYTES_MAX;
 
-/// Spellings of one name, at most: each of them is two look-ups. Of longer names the last attributes are looked for as text
-/// alone.
+/// Spellings of one name, at most: each of them is two look-ups. Of longer names the last attributes are
+/// looked for as text alone.
 const SPELLINGS_MAX: usize = 1_000;
 
 /// Names of attributes as openssl and Windows print them, in lower case, where [`TYPES`] has another or none.
@@ -44,14 +45,14 @@ const ALIASES: [(&str, &str); 24] = [
 
 /// An attribute of a distinguished name, as it was typed.
 struct Attribute {
-    /// What stands between it and the one before.
+    /// The separator before this attribute.
     separator: char,
     name: String,
     value: String,
 }
 
-/// The spellings of an issuer's name, the plain one first. Takes what [`name_text`](super::name_text) writes and what openssl
-/// prints: with `issuer=` in front, with spaces and quotes, or as `/C=DE/CN=x`.
+/// The spellings of an issuer's name, the plain one first. Takes what [`name_text`](super::name_text) writes
+/// and what openssl prints: with `issuer=` in front, with spaces and quotes, or as `/C=DE/CN=x`.
 pub fn spellings(text: &str) -> Vec<String> {
     if text.len() > DISTINGUISHED_NAME_BYTES_MAX {
         return vec![text.to_owned()];
@@ -77,7 +78,8 @@ pub fn spellings(text: &str) -> Vec<String> {
     spellings
 }
 
-/// The attributes, escapes and quotes undone. What lacks a `=` belongs to the value before: its separator was not escaped.
+/// The attributes, escapes and quotes undone. What lacks a `=` belongs to the value before: its separator was
+/// not escaped.
 fn attributes(text: &str) -> Vec<Attribute> {
     let mut attributes: Vec<Attribute> = Vec::new();
     for (separator, piece) in pieces(without_label(text)) {
@@ -108,7 +110,7 @@ pub fn without_label(text: &str) -> &str {
     rest.map_or(text, str::trim_start)
 }
 
-/// What stands between separators, each with the one before it.
+/// Splits a name into pieces, each with its preceding separator.
 fn pieces(text: &str) -> Vec<(char, String)> {
     let (separators, text): (&[u8], &str) = match text.strip_prefix('/') {
         Some(rest) => (b"/", rest),
@@ -137,7 +139,7 @@ fn pieces(text: &str) -> Vec<(char, String)> {
     pieces.into_iter().map(text).collect()
 }
 
-/// The name of an attribute as it stands in the rows: short where [`TYPES`] has it, else its OID.
+/// The stored name of an attribute: its short name in [`TYPES`], or else its OID.
 pub(super) fn shown_name(typed: &str) -> String {
     let lower = typed.to_ascii_lowercase();
     let lower = lower.strip_prefix("oid.").unwrap_or(&lower);
@@ -158,8 +160,8 @@ fn values(value: &str) -> Vec<String> {
     values
 }
 
-/// What hexadecimal digits may stand for: the BER encoding of a value (RFC 4514 section 2.4), or, in answers of the first
-/// release, its contents.
+/// The possible values of a hex string: a BER encoding (RFC 4514 section 2.4) or, in responses of the first
+/// release, the bare contents.
 fn values_of_bytes(bytes: &[u8]) -> Vec<String> {
     let contents = [Tag::T61String, Tag::BmpString].map(|tag| text_of(tag, bytes));
     let mut values: Vec<String> = contents.into_iter().flatten().map(|text| escape(&text)).collect();

@@ -1,7 +1,7 @@
-//! The other certificate that anybody can make of one with an ECDSA signature.
+//! The twin certificate that anyone can derive from an ECDSA signature.
 //!
-//! If (r, s) is such a signature, so is (r, n - s), where n is the order of the curve. The certificate with that says the same,
-//! is as valid, and has another fingerprint.
+//! If (r, s) is a valid signature, so is (r, n - s), where n is the order of the curve. The resulting
+//! certificate has the same contents and is equally valid, but has a different fingerprint.
 
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
@@ -35,7 +35,7 @@ pub fn twin(der: &[u8]) -> Option<Vec<u8>> {
     let orders = ORDERS.iter().filter_map(|order| hex_bytes(order));
     let order = orders.into_iter().find(|order| order.len() >= r.len().max(s.len()))?;
     let signature = [integer(r), integer(&difference(&order, s))].concat();
-    // The certificate is what is signed, the algorithm, and the signature.
+    // A certificate consists of the signed data, the algorithm and the signature.
     let (content, _) = element(der, SEQUENCE)?;
     let (_, behind) = element(content, SEQUENCE)?;
     let (_, behind) = element(behind, SEQUENCE)?;
@@ -78,7 +78,7 @@ fn encoded(tag: u8, contents: &[u8]) -> Vec<u8> {
     der
 }
 
-/// Of a number that is not negative, big-endian.
+/// Encodes a non-negative big-endian number as a DER integer.
 fn integer(number: &[u8]) -> Vec<u8> {
     let start = number.iter().position(|byte| *byte != 0).unwrap_or(number.len());
     let number = &number[start..];
@@ -86,7 +86,7 @@ fn integer(number: &[u8]) -> Vec<u8> {
     encoded(INTEGER, &[sign, number].concat())
 }
 
-/// Of two numbers, big-endian, the second not longer than the first.
+/// Subtracts big-endian numbers. `less` must not be longer than `from`.
 fn difference(from: &[u8], less: &[u8]) -> Vec<u8> {
     let mut digits = from.to_vec();
     let mut borrows = false;

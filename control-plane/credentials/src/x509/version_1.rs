@@ -1,7 +1,8 @@
 //! Path validation for X.509 v1 leaves, which `webpki` cannot read.
 //!
-//! A v1 certificate has no extensions, so only its signature is left to check. The certificates above it are checked by
-//! the rules of RFC 5280 section 6.1. Name constraints are not evaluated: a path that has any is rejected.
+//! A v1 certificate has no extensions, so only its signature is left to check. The certificates above it are
+//! checked by the rules of RFC 5280 section 6.1. Name constraints are not evaluated: a path that has any is
+//! rejected.
 
 use webpki::ALL_VERIFICATION_ALGS;
 use x509_parser::certificate::X509Certificate;

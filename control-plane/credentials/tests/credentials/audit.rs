@@ -1,4 +1,4 @@
-//! The audit log: what it says, and that it shows when somebody changed it.
+//! The audit log: its contents and tamper detection.
 
 use revoq_credentials::audit::{AuditFault, Verifier, hash, verify};
 use revoq_credentials::*;

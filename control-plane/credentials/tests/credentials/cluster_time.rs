@@ -11,7 +11,7 @@ const HOUR: i64 = 3_600_000;
 const DAY: i64 = 24 * HOUR;
 
 struct Replica {
-    /// Of its wall clock.
+    /// The error of the replica's wall clock.
     error: i64,
     /// The true time of its last boot.
     booted: u64,

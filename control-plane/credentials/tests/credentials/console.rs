@@ -1,4 +1,4 @@
-//! Browsers that administrators let in, and fences that are kept.
+//! Browser sign-ins and stored fence results.
 
 use revoq_credentials::limits::SIGN_INS_MAX;
 use revoq_credentials::sign_in::IDLE_MS;
@@ -8,7 +8,7 @@ use crate::support::{Plane, START, name};
 
 const LINK: Fingerprint = Fingerprint([11; 32]);
 const COOKIE: Fingerprint = Fingerprint([12; 32]);
-/// That of the administrator `root`.
+/// The fingerprint of the administrator `root`.
 const ROOT: Fingerprint = Fingerprint([1; 32]);
 const MINUTE: u64 = 60_000;
 
@@ -145,7 +145,7 @@ fn fences_are_kept_once_and_from_the_first_on_that_could_be() {
     let (first, second) = (fence(since.0 + 1, FenceEnd::Fenced), fence(since.0 + 2, FenceEnd::Confirmed));
     let before = fence(since.0, FenceEnd::Confirmed);
     plane.run_unchecked(keep(&[before.clone(), first.clone()], since.0 + 1)).expect("keeps");
-    // Another leader has seen another end of the first one.
+    // Another leader reports a different result for the first fence.
     let other = fence(since.0 + 1, FenceEnd::Confirmed);
     plane.run_unchecked(keep(&[other, second.clone()], since.0 + 2)).expect("keeps");
     let kept = |fence: &KeptFence| query::kept_fence(&plane.store, fence.revision).expect("reads");

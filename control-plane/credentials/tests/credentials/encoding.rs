@@ -1,4 +1,4 @@
-//! Encoding: what is unknown is an error, what is added is not.
+//! Encoding: unknown variants are errors, and added fields are ignored.
 
 use revoq_credentials::*;
 
@@ -94,7 +94,8 @@ fn damaged_commands_are_errors() {
 
 #[test]
 fn unknown_variants_are_errors() {
-    // A status [3, 2, null]: suspended, active before. Then an unknown state, and one inside an optional field.
+    // A status [3, 2, null]: suspended, active before. Then an unknown state, and one inside an optional
+    // field.
     assert!(minicbor::decode::<Status>(&[0x83, 3, 2, 0xf6]).is_ok());
     assert!(minicbor::decode::<Status>(&[0x83, 9, 0xf6, 0xf6]).is_err());
     assert!(minicbor::decode::<Status>(&[0x83, 3, 9, 0xf6]).is_err());

@@ -1,4 +1,4 @@
-//! Which external authority takes a certificate, and what its rule makes of it.
+//! Selecting the external authority for a certificate, and applying its first-use rule.
 
 use proptest::prelude::*;
 use rcgen::{
@@ -47,7 +47,7 @@ fn rule(device: &str) -> Option<FirstUse> {
     Some(FirstUse::new(false, template(device), [].into()).expect("a rule"))
 }
 
-/// As brokers know an external authority.
+/// An external authority as broker nodes see it.
 fn view(tenant: &str, named: &str, signer: &Signer, first_use: Option<FirstUse>) -> AuthorityView {
     let der = signer.der.clone();
     let fingerprint = Fingerprint::of(&der);
@@ -59,7 +59,7 @@ fn external<const N: usize>(views: [AuthorityView; N]) -> ExternalAuthorities {
     ExternalAuthorities::among(views.into_iter())
 }
 
-/// The name of the authority that takes it, or why none does.
+/// The name of the authority that registers the certificate, or the reason why none does.
 fn taker(authorities: &ExternalAuthorities, newcomer: &Newcomer) -> String {
     match authorities.taker(newcomer, START) {
         Ok(authority) => authority.name.to_string(),

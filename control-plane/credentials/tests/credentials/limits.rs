@@ -114,8 +114,8 @@ fn reports_of_use() {
     assert_eq!(refusal.code(), "limit");
 }
 
-/// One more than a selector may name, by label and by time; then exactly as many, in one event that fits into a
-/// message of the watch stream.
+/// One more than a selector may name, by label and by time; then exactly as many, in one event that fits into
+/// a message of the watch stream.
 #[test]
 fn matches_of_a_selector() {
     let mut plane = Plane::new();

@@ -1,4 +1,4 @@
-//! Registered certificates fall with the authorities that signed them, whichever came first.
+//! Registered certificates are denied with the authorities that signed them, whichever was added first.
 
 use revoq_credentials::*;
 
@@ -30,7 +30,7 @@ fn register(plane: &mut Plane, device: &str, number: u32, authorities: &[&str]) 
     new
 }
 
-/// As a broker knows a session that it admitted before the authority was trusted.
+/// The principal of a session that was admitted before the authority was trusted.
 fn admitted_before(new: &NewCertificate) -> Principal {
     principal(&NewCertificate { authority: None, ..new.clone() })
 }

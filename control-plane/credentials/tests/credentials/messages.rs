@@ -1,4 +1,4 @@
-//! The replicated log of messages is begun once.
+//! The message log is bootstrapped only once.
 
 use revoq_credentials::*;
 

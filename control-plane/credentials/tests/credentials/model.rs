@@ -11,7 +11,7 @@ const TENANTS: [&str; 2] = ["default", "t1"];
 const AUTHORITIES: [&str; 2] = ["ca", "cb"];
 const DEVICES: [&str; 3] = ["d1", "d2", "d3"];
 
-/// What one step is made of; what each means depends on the kind.
+/// The kind of a step, and parameters whose meaning depends on the kind.
 type Step = (u8, [u8; 4]);
 
 struct Owned {
@@ -82,7 +82,7 @@ fn operation((kind, parts): Step, model: &Model, number: u32, now: Millis) -> Op
         2 => create_device(tenant, pick(DEVICES, b), &[("site", pick(["north", "south"], c))]),
         3..=6 => {
             let authority = (c % 3 != 0).then(|| pick(AUTHORITIES, c));
-            // Some come again, under another id.
+            // Some certificates are added again under another id.
             let which = if d < 50 { u32::from(d) % 4 } else { number };
             let mut new = certificate(tenant, pick(DEVICES, b), which, authority, now);
             new.id.0[..4].copy_from_slice(&number.to_be_bytes());
@@ -218,7 +218,8 @@ impl Model {
         }
     }
 
-    /// By looking at everything. Two answers may be right: what expired long ago may have been forgotten.
+    /// The acceptable verdicts, by exhaustive search. There can be two, because long-expired rows may be
+    /// pruned.
     fn verdicts(&self, Owned { new, status, .. }: &Owned, now: Millis) -> Vec<Verdict> {
         let deny = |cause| vec![Verdict::Deny(cause)];
         let tenant = self.tenants.get(new.tenant.as_str()).map_or(State::Deleted, |status| status.state);

@@ -57,7 +57,7 @@ fn names_of_devices_have_a_normal_form() {
         (" pump 7\r\n", "pump 7"),
         ("\u{a0}\u{3000}pump\u{2003}", "pump"),
         ("two  spaces", "two  spaces"),
-        // What other normal forms would change.
+        // Characters that other normal forms would change.
         ("\u{fb01}lter \u{2460}", "\u{fb01}lter \u{2460}"),
     ] {
         assert_eq!(given.parse::<DeviceName>().expect("valid").as_str(), name);

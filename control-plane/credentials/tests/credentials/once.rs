@@ -1,4 +1,4 @@
-//! Requests that come again.
+//! Retried requests.
 
 use revoq_credentials::limits::{REQUEST_KEPT_MS, REQUESTS_KEPT_MAX};
 use revoq_credentials::*;
@@ -27,7 +27,7 @@ fn a_request_that_comes_again_changes_nothing_and_has_the_first_outcome() {
     let mut plane = Plane::new();
     let first = run(&mut plane, create_device("default", "d1", &[]), REQUEST).expect("creates");
     let (rows, entry) = (plane.store.clone(), plane.last_entry());
-    // What it comes to does not depend on what became of the device.
+    // The outcome does not depend on later changes to the device.
     for operation in [create_device("default", "d1", &[]), create_device("default", "d2", &[])] {
         assert_eq!(run(&mut plane, operation, REQUEST), Ok(first));
     }
@@ -64,7 +64,7 @@ fn requests_are_forgotten_after_a_day_a_few_at_a_time() {
     plane.time = START.plus(REQUEST_KEPT_MS - 1);
     run(&mut plane, create_device("default", "d0", &[]), Once { key: [0; 32], ..REQUEST }).expect("is known");
     plane.time = START.plus(REQUEST_KEPT_MS);
-    // That of the last one is not pruned yet, and free all the same.
+    // The last request's key is not pruned yet, but can be reused.
     let last = Once { key: [149; 32], ..REQUEST };
     run(&mut plane, create_device("default", "d149", &[]), last)
         .expect_err("it is carried out, and there is one");
@@ -84,7 +84,7 @@ fn no_more_are_kept_than_there_may_be() {
     plane.run(create_device("default", "d1", &[])).expect("without a key there is no limit");
 }
 
-/// As the first release wrote and wrote off them.
+/// The encoding and rows match those of the first release.
 #[test]
 fn commands_that_come_once_have_the_bytes_and_rows_that_they_had() {
     let operation = Operation::SetSetting { key: "lease".to_owned(), value: None, before: None };

@@ -42,7 +42,7 @@ fn verdict(plane: &Plane, fingerprint: Fingerprint, certificate: Option<&NewCert
     plane.view.verdict(&principal, plane.time)
 }
 
-/// Where nobody needs a certificate.
+/// A cluster that does not require client certificates.
 fn plane() -> Plane {
     let mut plane = Plane::new();
     let optional = Some("optional".to_owned());

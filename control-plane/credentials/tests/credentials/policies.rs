@@ -1,5 +1,5 @@
-//! Policies in the state: what commands make of them, and what broker nodes hear. [`Plane::run`] compares the view that
-//! events fed with that of a snapshot, after each command.
+//! Policy commands and their events. After each command, [`Plane::run`] compares the view built from events
+//! with the view built from a snapshot.
 
 use proptest::prelude::*;
 use revoq_credentials::limits::POLICIES_PER_TENANT_MAX;

@@ -1,4 +1,5 @@
-//! A cluster that was restored from a backup denies what the lost one had denied, once its audit log is replayed.
+//! A cluster that was restored from a backup denies what the lost one had denied, once its audit log is
+//! replayed.
 
 use revoq_credentials::query::AuditHead;
 use revoq_credentials::replay::redo;
@@ -29,7 +30,7 @@ fn restore(backup: &Plane) -> Plane {
     plane
 }
 
-/// Redoes what `lost` did after the backup, and returns the subjects that people have to see to.
+/// Replays the changes of `lost` since the backup, and returns the subjects that need manual action.
 fn replay(restored: &mut Plane, lost: &Plane) -> Vec<String> {
     let from = query::restored(&restored.store).expect("reads").expect("it waits for the log").replayed;
     let mut left = Vec::new();

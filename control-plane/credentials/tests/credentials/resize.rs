@@ -1,4 +1,4 @@
-//! Which replicas a cluster is to have.
+//! The desired replica membership.
 
 use revoq_credentials::*;
 

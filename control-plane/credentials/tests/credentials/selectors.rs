@@ -1,4 +1,4 @@
-//! What each selector names.
+//! Selector resolution.
 
 use revoq_credentials::query::{Selection, select};
 use revoq_credentials::*;
@@ -138,7 +138,7 @@ fn names_that_the_first_release_stored_are_found_as_they_are_printed() {
             !query::certificates_by_serial(&plane.store, &issuer, &new.serial).expect("reads").is_empty()
         };
         assert_eq!(spellings.iter().any(found), is_there, "{text}");
-        // What `apply` finds is what the first release finds.
+        // `apply` must match exactly what the first release matches.
         let selector = Selector::Serial { issuer: Issuer::Text(text.to_owned()), serial: new.serial.clone() };
         assert!(select(&plane.store, &selector).is_err(), "{text}");
     }

@@ -117,7 +117,7 @@ fn refusals() {
     }
 }
 
-/// What people may type is put into the form of the first release before it is a command: older replicas refuse the rest.
+/// Input is converted to the first release's syntax before it is proposed: older replicas refuse other forms.
 #[test]
 fn durations_are_replicated_in_the_form_that_every_release_takes() {
     for (key, typed, expected) in [
@@ -126,7 +126,7 @@ fn durations_are_replicated_in_the_form_that_every_release_takes() {
         ("lease", "0.25s", "250ms"),
         ("ticket_rotation", "1 day", "1d"),
         ("stale_grace", "1h30m", "90m"),
-        // Taken as they are, and so as they always were.
+        // Already valid, so left unchanged.
         ("lease", "60000ms", "60000ms"),
         ("stale_grace", "0", "0"),
         ("stale_grace", "never", "never"),

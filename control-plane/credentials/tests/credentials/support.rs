@@ -1,4 +1,4 @@
-//! A control plane in memory that checks after each command what always holds.
+//! An in-memory control plane that checks its invariants after each command.
 
 use proptest::prelude::*;
 use revoq_credentials::query::{self, SnapshotCursor};
@@ -119,7 +119,7 @@ fn without_audit(store: &MemoryStore) -> Vec<(Vec<u8>, Vec<u8>)> {
     store.rows().filter(|(key, _)| !audit(key)).map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
 }
 
-/// As a broker gets it, in small parts.
+/// Builds a view from a snapshot in small parts, as a broker node does.
 pub(crate) fn snapshot_view(store: &MemoryStore, revision: Revision) -> View {
     let mut changes = Vec::new();
     let mut cursor: Option<SnapshotCursor> = None;

@@ -1,4 +1,4 @@
-//! Tokens: whose they are, what denies them, and that they are nobody's username.
+//! Tokens: ownership, denial, and separation from usernames.
 
 use revoq_credentials::query;
 use revoq_credentials::*;
@@ -28,7 +28,7 @@ fn verdict(plane: &Plane, number: u8, not_after: Option<Millis>) -> Verdict {
     plane.view.verdict(&Principal { secret: Some(secret), ..anonymous("default") }, plane.time)
 }
 
-/// Where nobody needs a certificate.
+/// A cluster that does not require client certificates.
 fn plane() -> Plane {
     let mut plane = Plane::new();
     let (key, value) = ("client_certificate".to_owned(), Some("off".to_owned()));

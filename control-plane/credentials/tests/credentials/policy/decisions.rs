@@ -1,4 +1,4 @@
-//! What policies decide, by example.
+//! Examples of authorization decisions.
 
 use revoq_credentials::policy::{QoS, Value};
 use revoq_credentials::{Decision, Labels, Rules, Subject};

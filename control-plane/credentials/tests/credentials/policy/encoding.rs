@@ -1,4 +1,4 @@
-//! Policies in rows: what is unknown is an error, what is added is not.
+//! Policy encoding: unknown variants are errors, and added fields are ignored.
 
 use revoq_credentials::policy::Statement;
 use revoq_credentials::{Attachment, Policy};

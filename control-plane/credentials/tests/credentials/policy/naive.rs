@@ -1,4 +1,4 @@
-//! The same decisions by the plainest means: every topic of a small world is tried.
+//! A naive reference for decisions, which tries every topic of a small set.
 
 use std::sync::LazyLock;
 
@@ -96,7 +96,7 @@ struct Request<'a> {
     /// A topic or a filter.
     topics: &'a str,
     qos: u8,
-    /// Of PUBLISH alone.
+    /// Set only for PUBLISH.
     retain: Option<bool>,
 }
 
@@ -149,7 +149,7 @@ const ACTIONS: &[&[&str]] = &[
     &["connect", "publish", "subscribe"],
 ];
 
-/// What many filters of one policy begin with.
+/// Prefixes that many filters of a policy share.
 const STARTS: &[&str] = &["", "a/", "+/", "${device}/", "${device}/"];
 
 fn written() -> impl Strategy<Value = Written> {

@@ -1,4 +1,4 @@
-//! Which policies a client has, and which is looked at first.
+//! The policies of a client, and their evaluation order.
 
 use revoq_credentials::{Attachment, Labels, Policies, Policy};
 

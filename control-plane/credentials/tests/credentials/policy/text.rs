@@ -95,7 +95,7 @@ fn limits() {
     assert!(error.starts_with("line 102, at `deny`: a policy has at most 100 statements"), "{error}");
 }
 
-/// Pieces of policies, so that some of what is made of them is one.
+/// Policy fragments, so that some random combinations are valid.
 const PIECES: &[&str] = &[
     "allow ",
     "deny ",
