@@ -126,7 +126,7 @@ impl Feed {
             let is_sent = client.send(&self.message(number)?).await.is_ok();
             match if is_sent { client.receive().await.ok() } else { None } {
                 Some(Packet::PubAck(ack)) => {
-                    ensure!(!ack.reason.is_error(), "{} {number}: {ack:?}", self.topic)
+                    ensure!(!ack.reason.is_error(), "{} {number}: {ack:?}", self.topic);
                 }
                 Some(Packet::Disconnect(_)) | None => {
                     client = self.connect(fleet, device, false).await?;

@@ -12,17 +12,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use revoq_proto::v1::{FenceState, Transition};
+use revoq_tests::mqtt::ANSWERS_WITHIN;
 use revoq_tests::{Device, Fleet, Plan, until};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status};
 
-use crate::support::{fence, long};
+use crate::support::{Fenced, fence, long};
 use feed::Feed;
 
 const REPLICAS: usize = 3;
 const BROKERS: usize = 2;
 /// The time allowed for any one step, such as a replica's catching up with the whole backlog.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The size of a run.
 struct Scale {
@@ -60,7 +63,10 @@ async fn restart_replica(fleet: &Fleet, n: usize, is_replaced: bool) -> Result<(
     }
     let begun = Instant::now();
     fleet.start_replica(n).await?;
-    let is_ready = || async { Ok(fleet.replica_ready(n).await.then_some(())) };
+    let is_ready = || async {
+        sleep(PROBE_INTERVAL).await;
+        Ok(fleet.replica_ready(n).await.then_some(()))
+    };
     until(&format!("replica {n} is ready"), STEP_TIMEOUT, is_ready).await?;
     eprintln!(
         "replica {n} ({}) was ready after {:.1?}",
@@ -70,15 +76,29 @@ async fn restart_replica(fleet: &Fleet, n: usize, is_replaced: bool) -> Result<(
     Ok(())
 }
 
+/// Like [`fence`], and repeats the request during an election, as `revoqctl` does.
+async fn change(fleet: &Fleet, transition: Transition, device: &Device) -> Result<Fenced> {
+    let is_unavailable = |error: &anyhow::Error| {
+        error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Unavailable)
+    };
+    until("the change is committed", ANSWERS_WITHIN, || async {
+        match fence(fleet, fleet.leader().await?, transition, device).await {
+            Err(error) if is_unavailable(&error) => Ok(None),
+            fenced => fenced.map(Some),
+        }
+    })
+    .await
+}
+
 /// Suspends a connected device. Every broker node must confirm, and the session must end.
 async fn revoke(fleet: &Fleet, device: &Device) -> Result<Duration> {
     fleet.wait_ready().await?;
     let connect = || async { Ok(fleet.connect(0, device, "revoked").await.ok()) };
     let client = until("the device connects", STEP_TIMEOUT, connect).await?;
-    let fenced = fence(fleet, fleet.leader().await?, Transition::Suspend, device).await?;
+    let fenced = change(fleet, Transition::Suspend, device).await?;
     (0..BROKERS).try_for_each(|n| fenced.expect(n, FenceState::Confirmed))?;
     client.ended().await.context("the suspended device is still connected")?;
-    fence(fleet, fleet.leader().await?, Transition::Reactivate, device).await?;
+    change(fleet, Transition::Reactivate, device).await?;
     Ok(fenced.took)
 }
 

@@ -8,7 +8,8 @@ use base64::Engine as _;
 use rand::Rng as _;
 use revoq_mqtt::{Packet, PacketId, ReasonCode};
 use revoq_proto::v1::Transition;
-use revoq_tests::{Access, Client, Device, Fleet, Plan, mqtt, until};
+use revoq_tests::released::{Released, SECOND};
+use revoq_tests::{Access, Client, Device, Fleet, Host, Plan, mqtt, until};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -232,6 +233,36 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
     let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
     for number in 0..accepted {
         ensure!(next_picture(&mut archive).await? == number, "picture {number} is missing");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgrade_evicts_nothing() -> Result<()> {
+    let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
+    let programs = vec![
+        (Host::Replica(0), released.path("revoq-control")),
+        (Host::Broker(0), released.path("revoq-broker")),
+    ];
+    let settings = vec![("sessions", "replicated")];
+    let fleet = Fleet::start(Plan { replicas: 1, brokers: 1, settings, programs, ..Plan::default() }).await?;
+    let device = fleet.issue("device").await?;
+    go_offline(&fleet, &device, "archive", "camera/#").await?;
+    let publish_pictures = async |numbers: std::ops::Range<u64>| {
+        let mut publisher = fleet.connect(0, &device, "publisher").await?;
+        for number in numbers {
+            ensure!(publish(&mut publisher, "camera/1", &picture(number)).await?, "{number} was rejected");
+        }
+        Ok(())
+    };
+    publish_pictures(0..100).await?;
+    fleet.upgrade_replica(0).await?;
+    fleet.upgrade_broker(0).await?;
+    wait_for_quota(&fleet, |_| true).await?;
+    publish_pictures(100..120).await?;
+    let (mut archive, _) = come(&fleet, 0, &device, "archive").await?;
+    for number in 0..120 {
+        ensure!(next_picture(&mut archive).await? == number, "picture {number} was lost");
     }
     Ok(())
 }

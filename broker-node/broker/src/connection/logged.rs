@@ -166,7 +166,7 @@ impl Connection {
             any = true;
             match verdict {
                 Verdict::Now(accepted @ Acknowledgement::Accepted(_)) => {
-                    self.acknowledge(now, token, accepted)
+                    self.acknowledge(now, token, accepted);
                 }
                 // It may end the connection, so the acknowledgements of earlier messages go first.
                 Verdict::Now(other) => {

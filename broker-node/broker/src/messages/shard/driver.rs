@@ -265,7 +265,7 @@ impl<'a> Listener<'a> {
         {
             match item {
                 Down::Answer { number, position, outcome } => {
-                    self.answer(number, Logged { position, outcome })
+                    self.answer(number, Logged { position, outcome });
                 }
                 Down::Gap(from) => self.resend(from)?,
                 Down::Interest { tenant, filter, is_wanted, .. } => {

@@ -199,6 +199,7 @@ impl Shard {
     /// Recovers from a log that has lost commands of this process, because it was restored from a backup or
     /// replaced. It may have lost any part of a session, so all clients must connect again.
     fn start_over(&self) {
+        self.forget_seen();
         let mut talk = self.talk.lock();
         let (claimants, waiters) = talk.start_over();
         self.is_full.store(false, Ordering::Relaxed);

@@ -73,6 +73,11 @@ impl Queues {
 }
 
 impl Shard {
+    /// Forgets the highest position seen, because a new log may start below it.
+    pub(super) fn forget_seen(&self) {
+        self.queues.lock().seen = Position::START;
+    }
+
     /// Registers a new session, which has no queues yet.
     pub(super) fn follow(&self, follower: &Arc<Follower>) {
         self.queues.lock().sessions.insert(follower.session, follower.clone());

@@ -10,7 +10,7 @@ use revoq_rows::Reader;
 use revoq_shard::query::{self, Sums};
 use revoq_shard::quota::DiskSpace;
 use revoq_shard::{Quotas, Rule};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
@@ -21,6 +21,8 @@ use crate::error::Error;
 
 /// How often the settings, the disks and the tenants' usage are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The additional pause while neither Raft group applies an entry.
+const IDLE_PAUSE: Duration = Duration::from_secs(3);
 /// The minimum time between two warnings about low disk space.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -33,9 +35,30 @@ struct Review {
     used_ratio: f64,
 }
 
+/// Paces the checks, and makes them less frequent while nothing changes.
+struct Pacer {
+    messages: watch::Receiver<u64>,
+    credentials: watch::Receiver<u64>,
+}
+
+impl Pacer {
+    fn new(backing: &Backing) -> Pacer {
+        Pacer { messages: backing.group.applied(), credentials: backing.plane.group.applied() }
+    }
+
+    async fn wait(&mut self) {
+        sleep(POLL_INTERVAL).await;
+        tokio::select! {
+            _ = self.messages.changed() => {}
+            _ = self.credentials.changed() => {}
+            () = sleep(IDLE_PAUSE) => {}
+        }
+    }
+}
+
 /// Keeps the committed limits and the quota metrics up to date. Returns when the driver has stopped.
 pub(super) async fn commit_limits(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) {
-    let (mut disks, mut warned_at) = (Disks::default(), None);
+    let (mut disks, mut warned_at, mut pacer) = (Disks::default(), None, Pacer::new(&backing));
     loop {
         let spaces = disks.survey(&backing).await;
         let low = spaces.iter().find(|(_, space)| space.spare == 0).map(|(node, _)| *node);
@@ -61,7 +84,7 @@ pub(super) async fn commit_limits(backing: Arc<Backing>, chores: mpsc::Sender<Ch
             }
             Err(error) => debug!(%error, "cannot review the quotas"),
         }
-        sleep(POLL_INTERVAL).await;
+        pacer.wait().await;
     }
 }
 
@@ -114,8 +137,9 @@ fn ratio(used: u64, limit: u64) -> f64 {
 /// # Errors
 /// Returns only if the state cannot be read.
 pub(super) async fn evict(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -> Result<(), Error> {
+    let mut pacer = Pacer::new(&backing);
     loop {
-        sleep(POLL_INTERVAL).await;
+        pacer.wait().await;
         let (backing, chores) = (Arc::clone(&backing), chores.clone());
         off_the_workers(move || submit_evictions(&backing, &chores)).await?;
     }
