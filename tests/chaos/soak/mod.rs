@@ -1,4 +1,4 @@
-//! Routine operations under mixed load, with default limits.
+//! Routine operations under mixed load.
 //!
 //! Three feeds publish payloads from 100 B to 2 MB to a prompt, a slow and an offline consumer, while replicas are
 //! replaced and all processes are restarted in turn. With `REVOQ_LONG`, this lasts 30 minutes and the offline
@@ -135,6 +135,11 @@ async fn nothing_is_lost_and_replicas_stay_small_while_they_are_replaced_under_l
     let (fleet, scale) = (Fleet::start(plan).await?, Scale::of_this_run());
     let (device, feeds) = (fleet.issue("device").await?, scale.feeds());
     try_join_all(feeds.iter().map(|feed| feed.subscribe(&fleet, &device))).await?;
+    // The default quotas assume that each replica has a disk of its own.
+    for key in ["quota_total_bytes", "quota_queue_bytes"] {
+        let is_set = || async { Ok(fleet.set(key, "16GiB").await.ok()) };
+        until("quotas are enabled", STEP_TIMEOUT, is_set).await?;
+    }
     let (operated, drained) = (CancellationToken::new(), CancellationToken::new());
     let operations = async {
         operate(&fleet, &scale, &feeds[2]).await?;
