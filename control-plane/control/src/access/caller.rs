@@ -1,14 +1,14 @@
-//! Who calls.
+//! The identity of a caller.
 
 use std::fmt;
 
 use revoq_credentials::{Administrator, AdministratorName, NodeId, NodeKind, NodeName, Role, TenantName};
 use tonic::Request;
 
-/// Before the name of a broker node.
+/// The prefix of a broker node's name in the audit log.
 const BROKER: &str = "broker ";
 
-/// A caller, once the door has let it in. In the extensions of each request.
+/// A caller that the access layer has accepted. Stored in the extensions of each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
     /// Without a client certificate.
@@ -16,7 +16,7 @@ pub(crate) enum Caller {
     Administrator {
         name: AdministratorName,
         role: Role,
-        /// The only one that it may see and change; `None`: the whole cluster.
+        /// The tenant that the administrator is restricted to; `None` for the whole cluster.
         tenant: Option<TenantName>,
         /// The tenant that this call asks to be limited to; see [`Caller::scope`].
         requested: Option<TenantName>,
@@ -30,7 +30,7 @@ pub(crate) enum Caller {
         /// As for an administrator: a replica's certificate can also be used to administer the cluster.
         requested: Option<TenantName>,
     },
-    /// Not a node yet: it shows a join token.
+    /// A node that is joining and authenticates with a join token.
     Joining {
         kind: NodeKind,
         name: NodeName,
@@ -48,7 +48,8 @@ impl Caller {
         self
     }
 
-    /// The tenant that the call is limited to: the caller's own, or else the requested one. `None`: the whole cluster.
+    /// The tenant that the call is limited to: the caller's own, or else the requested one. `None`: the whole
+    /// cluster.
     pub(crate) fn scope(&self) -> Option<&TenantName> {
         self.bound_to().or(self.requested())
     }
@@ -73,7 +74,7 @@ impl Caller {
         }
     }
 
-    /// What it is, for a message.
+    /// Describes the kind of caller, for error messages.
     pub(crate) fn kind(&self) -> String {
         match self {
             Caller::Anonymous => "anonymous".to_owned(),
@@ -97,7 +98,7 @@ impl From<Administrator> for Caller {
     }
 }
 
-/// As in the audit log.
+/// Formats the caller as it appears in the audit log.
 impl fmt::Display for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -117,7 +118,7 @@ pub(crate) fn is_broker_node(actor: &str) -> bool {
     actor.starts_with(BROKER)
 }
 
-/// Who made a request.
+/// Returns the caller of a request.
 pub(crate) fn caller<T>(request: &Request<T>) -> Caller {
     request.extensions().get::<Caller>().cloned().unwrap_or(Caller::Anonymous)
 }

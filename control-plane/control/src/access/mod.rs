@@ -1,4 +1,4 @@
-//! The door: who calls, and whether they may. A layer around all services, so that none can be forgotten.
+//! Authentication and authorization. One layer wraps all services, so that none is left unprotected.
 
 mod caller;
 mod permission;
@@ -39,26 +39,26 @@ use requirement::{Requirement, requirement};
 pub(crate) use scope::{Reach, check_tenant_active};
 pub(crate) use secrets::Browser;
 
-/// A replica whose certificate was made less than this after the newest entry we have applied may have joined
-/// without our knowing yet.
+/// A replica may have joined without this replica's knowledge unless the newest applied entry is more than
+/// this much later than its certificate.
 const JOINING_MS: u64 = 60_000;
-/// The audited action of a join.
+/// The audit action of a join.
 const JOIN: &str = "node.join";
-/// Says of a refusal that the cluster does not know the caller, whatever the clocks say.
+/// The metadata key that marks a refusal as due to an unknown caller, regardless of any clock.
 pub(crate) const UNKNOWN: &str = "unknown-caller";
-/// That of the founding.
+/// The audit action of bootstrapping the cluster.
 const FOUND: &str = "initialize";
-/// So many audit entries are looked through for a join, a page at a time.
+/// The number of audit entries per read when searching for a join.
 const JOIN_PAGE: u64 = 256;
 const JOIN_PAGES_MAX: usize = 16;
 
-/// Decides about each call.
+/// Authenticates and authorizes each call.
 pub(crate) struct Access {
     plane: Arc<Plane>,
     majority: Arc<Majority>,
     metrics: Arc<Metrics>,
     refusals: Refusals,
-    /// Of which the fingerprints of secrets are made.
+    /// The key for computing the fingerprints of secrets.
     key: Arc<KeyEncryptionKey>,
 }
 
@@ -72,9 +72,9 @@ impl Access {
         Access { plane, majority, metrics, refusals: Refusals::default(), key }
     }
 
-    /// Who calls `path`, if they may.
+    /// Identifies the caller and checks that it may call `path`.
     pub(crate) fn decide(&self, path: &str, peer: Option<&PeerCertificate>) -> Result<Caller, Status> {
-        // The server itself answers for methods that do not exist.
+        // The server itself responds to calls of unknown methods.
         let Some(requirement) = requirement(path) else { return Ok(Caller::Anonymous) };
         if promises(path, requirement)
             && let Some(missing) = self.majority.missing(|| self.plane.group.status())
@@ -105,7 +105,7 @@ impl Access {
         let caller = match peer.role {
             Some(ClusterRole::Administrator(_)) => administrator(&reader, peer),
             Some(ClusterRole::Broker) => node(&reader, peer, NodeKind::Broker),
-            // A replica that is not known yet may talk to the others, and change nothing.
+            // A replica that is not known yet may call the methods for replicas, but no administrative ones.
             Some(ClusterRole::Replica) if requirement == Requirement::Replica => replica(&reader, peer),
             Some(ClusterRole::Replica) => node(&reader, peer, NodeKind::Replica),
             None => Ok(None),
@@ -138,13 +138,13 @@ impl Access {
             _ => return,
         };
         self.metrics.refusal(code);
-        // Anybody can call without a certificate: that fills no log.
+        // Calls without a certificate are not audited, because anyone could fill the log with them.
         if let Some(peer) = peer {
             self.refusals.record(&self.plane, actor(peer), path, code, refused.message());
         }
     }
 
-    /// Whether an administrator may still listen to a stream that it opened.
+    /// Checks that an administrator is still authorized to read a stream that it opened.
     pub(crate) fn recheck(&self, caller: &Caller) -> Result<(), Status> {
         let Caller::Administrator { name, .. } = caller else { return Ok(()) };
         let reader = self.plane.stale_read()?;
@@ -158,7 +158,7 @@ impl Access {
         }
     }
 
-    /// Audits what an operation refused for who the caller is.
+    /// Audits a call that an operation rejected for lack of permission.
     fn denied(&self, caller: &Caller, action: Action, text: &str) {
         self.metrics.refusal("permission_denied");
         let action = action.name().replace('.', "/");
@@ -166,7 +166,8 @@ impl Access {
     }
 }
 
-/// Refuses who does not share a secret. `sharers` are those who do.
+/// Rejects a caller that cannot prove knowledge of the shared secret. `sharers` names its holders in the
+/// error.
 pub(crate) fn check_proof(secret: Option<&Secret>, proof: &[u8], sharers: &str) -> Result<(), Status> {
     if secret.is_some_and(|secret| secret.is_proven_by(proof)) {
         return Ok(());
@@ -174,7 +175,8 @@ pub(crate) fn check_proof(secret: Option<&Secret>, proof: &[u8], sharers: &str) 
     Err(Status::permission_denied(format!("the secret of the {sharers} is another one")))
 }
 
-/// Whether an answer is something to rely on: not what replicas need of each other, and not health.
+/// Whether callers rely on the response being authoritative. Calls between replicas and health checks are
+/// exempt.
 fn promises(path: &str, requirement: Requirement) -> bool {
     requirement != Requirement::Replica
         && path.starts_with("/revoq.")
@@ -199,8 +201,8 @@ fn remedy(role: Option<ClusterRole>) -> &'static str {
     }
 }
 
-/// Some administrators may have been removed after the backup: before that is known, only who has the data folder of a replica may do
-/// anything.
+/// Rejects administrators of a restored cluster until the replay has finished, because some may have been
+/// removed after the backup. Until then, only a caller with a replica's data directory can make changes.
 fn check_restored(reader: &dyn Reader, caller: &Caller, requirement: Requirement) -> Result<(), Status> {
     let is_checked = matches!(caller, Caller::Administrator { .. })
         && !matches!(requirement, Requirement::Anyone | Requirement::May(Action::ShowCluster));
@@ -224,8 +226,8 @@ fn node(reader: &dyn Reader, peer: &PeerCertificate, kind: NodeKind) -> Result<O
     }))
 }
 
-/// Replicas bring each other up to date, so one that we do not know may know more than we do: it is refused only
-/// when our own state is newer than its certificate.
+/// Identifies a replica. Replicas update each other, so an unknown one may have newer state than this one. It
+/// is rejected only if the local state is newer than its certificate.
 fn replica(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<Caller>, ReadError> {
     if let Some(caller) = node(reader, peer, NodeKind::Replica)? {
         return Ok(Some(caller));
@@ -235,14 +237,14 @@ fn replica(reader: &dyn Reader, peer: &PeerCertificate) -> Result<Option<Caller>
     Ok(may_be_new.then(|| Caller::Replica { name: peer.name.clone(), requested: None }))
 }
 
-/// When the newest entry that we have applied was made.
+/// Returns the time of the newest applied audit entry.
 fn newest_entry(reader: &dyn Reader) -> Result<Millis, ReadError> {
     let Some(head) = query::audit_head(reader)? else { return Ok(Millis(0)) };
     Ok(query::audit(reader, head.number - 1, 1)?.first().map_or(Millis(0), |entry| entry.time))
 }
 
-/// Whether we have applied that the replica joined: being unknown, it has been removed since. The entries since it was
-/// issued its certificate tell, give or take the difference of clocks.
+/// Whether the replica's join has been applied here, in which case an unknown replica has since been removed.
+/// Searches the entries since its certificate was issued, allowing for clock skew.
 fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Result<bool, ReadError> {
     let Some(head) = query::audit_head(reader)? else { return Ok(false) };
     let (fingerprint, founder) = (peer.fingerprint.to_string(), format!("({})", peer.name));
@@ -252,7 +254,7 @@ fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Re
         let entries = query::audit(reader, after, usize::try_from(end - after).unwrap_or(usize::MAX))?;
         let joined = |entry: &AuditEntry| {
             (entry.action == JOIN && entry.outcome == "ok" && entry.detail.contains(&fingerprint))
-                // The first replica did not join, and another one of its name has a later certificate.
+                // The first replica never joined. A later replica with the same name has a later certificate.
                 || (entry.action == FOUND && entry.time >= issued && entry.detail.ends_with(&founder))
         };
         if entries.iter().any(joined) {
@@ -264,7 +266,7 @@ fn has_joined(reader: &dyn Reader, peer: &PeerCertificate, issued: Millis) -> Re
         }
         end = after;
     }
-    // Too much has happened since: it is let in once we know of it.
+    // Too many entries to search. The replica is accepted once its row is known here.
     Ok(true)
 }
 
@@ -295,7 +297,7 @@ fn permit(path: &str, requirement: Requirement, caller: Caller) -> Result<Caller
     })
 }
 
-/// Puts the door around a service.
+/// Wraps a service in access control.
 #[derive(Clone)]
 pub(crate) struct AccessLayer {
     pub(crate) access: Arc<Access>,
@@ -309,7 +311,7 @@ impl<S> Layer<S> for AccessLayer {
     }
 }
 
-/// A service behind the door.
+/// A service protected by access control.
 #[derive(Clone)]
 pub(crate) struct Guarded<S> {
     access: Arc<Access>,

@@ -1,7 +1,7 @@
-//! What an administrator can do, and the role that each of it needs. The one table of that.
+//! The single table of administrative actions and the role that each requires.
 //!
-//! The door asks by it before a message is read. Each operation asks again: it reads and changes nothing without a
-//! [`Permit`], whichever way its caller came.
+//! The access layer checks it before a request message is read. Each operation checks it again, and cannot
+//! read or change anything without a [`Permit`], whichever transport the call used.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use crate::error::Error;
 
 macro_rules! actions {
     ($($Action:ident: $name:literal, $role:ident;)*) => {
-        /// Something that an administrator can do.
+        /// An administrative action.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Action {
             $($Action,)*
@@ -29,7 +29,7 @@ macro_rules! actions {
                 }
             }
 
-            /// The lowest role that may do it.
+            /// The lowest role that may perform the action.
             pub(crate) fn role(self) -> Role {
                 match self {
                     $(Action::$Action => Role::$role,)*
@@ -114,7 +114,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// A caller that may do what it asks for.
+/// Proof that a caller is authorized for its request.
 #[derive(Clone, Copy)]
 pub(crate) struct Permit<'a>(&'a Caller);
 
@@ -128,14 +128,15 @@ impl<'a> Permit<'a> {
         self.0.scope()
     }
 
-    /// For what a node does about itself: which node it is, and that nodes may call this, the door has seen to.
+    /// Returns a permit for a node that acts on itself. The node's identity and its right to make the call
+    /// must already have been checked.
     pub(crate) fn node(caller: &'a Caller) -> Permit<'a> {
         Permit(caller)
     }
 }
 
 impl Access {
-    /// Refuses, with an audit entry, a caller whose role or tenant is not enough.
+    /// Authorizes an action. Rejects and audits a caller whose role or tenant does not allow it.
     pub(crate) fn permit<'a>(
         &self,
         caller: &'a Caller,
@@ -145,8 +146,8 @@ impl Access {
         self.require(caller, action, action.role(), reach, action)
     }
 
-    /// A transition needs more than its action where it reaches everything below a tenant or an authority. That of a tenant is
-    /// not for those who are bound to it.
+    /// Authorizes a transition. A transition of a tenant or an authority affects everything below it, so it
+    /// requires a higher role. Callers that are bound to a tenant cannot change that tenant's state.
     pub(crate) fn permit_transition<'a>(
         &self,
         caller: &'a Caller,
@@ -186,8 +187,8 @@ impl Access {
     }
 }
 
-/// Whether a caller has a role, or a higher one. The process itself has every role, and so has who holds the data folder of a replica:
-/// everything is in there.
+/// Whether a caller has the role `needed` or a higher one. The process itself has every role. So does anyone
+/// with a replica's data directory, which contains all data anyway.
 pub(crate) fn has_role(caller: &Caller, needed: Role) -> bool {
     match caller {
         Caller::Administrator { role, .. } => rank(*role) >= rank(needed),
@@ -196,7 +197,7 @@ pub(crate) fn has_role(caller: &Caller, needed: Role) -> bool {
     }
 }
 
-/// What a caller is told that is not what something needs.
+/// Formats the error for a caller that lacks a required permission.
 pub(super) fn lacks(caller: &Caller, needed: &str, what: impl fmt::Display) -> String {
     format!("{what} needs {needed} and {caller} is {}; ask somebody who may", caller.kind())
 }

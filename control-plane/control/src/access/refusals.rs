@@ -1,4 +1,4 @@
-//! Refused calls in the audit log, at a bounded rate: a peer that is refused must not fill the log.
+//! Audits rejected calls at a limited rate, so that a rejected peer cannot fill the log.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use tracing::debug;
 
 use crate::plane::Plane;
 
-/// Entries at once, and entries a second after that.
+/// The number of entries allowed in a burst, after which [`PER_SECOND`] applies.
 const BURST: u64 = 50;
 const PER_SECOND: u64 = 5;
 
@@ -21,7 +21,7 @@ pub(super) struct Refusals {
 struct Bucket {
     /// In thousandths of an entry.
     tokens: u64,
-    /// ms since boot.
+    /// The time of the last refill, in milliseconds since boot.
     filled: u64,
 }
 
@@ -45,7 +45,7 @@ impl Bucket {
 }
 
 impl Refusals {
-    /// In the background: the refusal does not wait for its entry.
+    /// Writes the entry in the background, so that the response does not wait for it.
     pub(super) fn record(&self, plane: &Arc<Plane>, actor: String, action: &str, code: &str, detail: &str) {
         if !self.bucket.lock().take(plane.clock.tick()) {
             debug!(actor, action, "a refusal beyond the rate of the audit log");

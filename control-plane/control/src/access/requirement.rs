@@ -1,15 +1,15 @@
-//! What a caller of each method must be. A test holds it against the `.proto` files.
+//! The authorization requirement of each method. A test checks the table against the `.proto` files.
 
 use super::permission::Action;
 
-/// What a caller must be.
+/// The kind of caller that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requirement {
-    /// Anybody, without a certificate too.
+    /// Any caller, even without a certificate.
     Anyone,
     Replica,
     Broker,
-    /// An administrator who may do this.
+    /// An administrator who may perform this action.
     May(Action),
 }
 
@@ -44,7 +44,7 @@ const TABLE: &[(&str, &[(&str, Requirement)])] = &[
             ("Statistics", Broker),
         ],
     ),
-    // Who calls these shows a secret.
+    // Callers of these methods authenticate with a shared secret.
     ("revoq.v1.Founding", &[("Meet", Anyone), ("Admit", Anyone), ("Resize", Anyone)]),
     ("revoq.v1.Joining", &[("Invite", Anyone)]),
     ("revoq.v1.Backups", &[("TakeBySecret", Anyone), ("AuditBySecret", Anyone)]),
@@ -70,7 +70,7 @@ const TABLE: &[(&str, &[(&str, Requirement)])] = &[
     ("grpc.reflection.v1alpha.ServerReflection", &[("ServerReflectionInfo", Anyone)]),
 ];
 
-/// Of a path `/service/method`; `None` where there is no such method.
+/// Returns the requirement for a path `/service/method`, or `None` if there is no such method.
 pub(super) fn requirement(path: &str) -> Option<Requirement> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     let methods = TABLE.iter().filter(|(name, _)| *name == service).flat_map(|(_, methods)| *methods);
@@ -96,7 +96,7 @@ mod tests {
         let set = FileDescriptorSet::decode(revoq_proto::FILE_DESCRIPTOR_SET)?;
         let mut wire = BTreeSet::new();
         for file in &set.file {
-            // Broker nodes serve that one to each other.
+            // The `Mesh` service is served by broker nodes, to each other.
             for service in file.service.iter().filter(|service| service.name() != "Mesh") {
                 for method in &service.method {
                     wire.insert(format!("{}.{}", service.name(), method.name()));

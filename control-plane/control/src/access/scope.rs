@@ -1,7 +1,8 @@
 //! Tenant scope: what a call that is limited to one tenant may reach.
 //!
-//! Each transport passes the requested tenant to [`Caller::limited_to`], and [`Caller::scope`] resolves it. Operations get
-//! the result from their [`Permit`](super::Permit), which is granted only for a [`Reach`] within the scope.
+//! Each transport passes the requested tenant to [`Caller::limited_to`], and [`Caller::scope`] resolves it.
+//! Operations get the result from their [`Permit`](super::Permit), which is granted only for a [`Reach`]
+//! within the scope.
 
 use revoq_credentials::{State, TenantName, query};
 use revoq_rows::Reader;

@@ -1,4 +1,5 @@
-//! Callers over HTTP, who show a secret instead of a certificate: programs a token, browsers a link and then a cookie.
+//! Authenticates HTTP callers by a secret instead of a certificate. API clients send a token, and browsers a
+//! sign-in link and then a cookie.
 
 use std::time::Duration;
 
@@ -13,17 +14,17 @@ use crate::operations::{access_fingerprint, browser_fingerprint};
 use crate::plane::ACTOR;
 use crate::seal::KeyEncryptionKey;
 
-/// For so long a replica waits to know a secret.
+/// How long a replica waits to apply the revision at which a secret was stored.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Somebody whom an administrator let in.
+/// A browser that is signed in as an administrator.
 pub(crate) struct Browser {
     pub(crate) caller: Caller,
     pub(crate) sign_in: SignIn,
 }
 
 impl Access {
-    /// The program that shows a token.
+    /// Authenticates an API client by its token.
     pub(crate) async fn by_token(&self, token: &str) -> Result<Caller, Error> {
         let unknown = || self.unknown("the token is unknown, has expired or was removed");
         let fingerprint = self.fingerprint(token, access_fingerprint).await.ok_or_else(unknown)?;
@@ -34,7 +35,7 @@ impl Access {
         self.let_in(&reader, row.ok_or_else(unknown)?)
     }
 
-    /// The browser that shows a cookie, or a link that nobody has opened.
+    /// Authenticates a browser by its cookie or, with `is_link`, by an unused sign-in link.
     pub(crate) async fn by_browser(&self, secret: &str, is_link: bool) -> Result<Browser, Error> {
         let unknown = || {
             self.unknown(match is_link {
@@ -53,25 +54,26 @@ impl Access {
         Ok(Browser { caller, sign_in })
     }
 
-    /// Notes that somebody works with a browser, so that it stays signed in.
+    /// Records activity in a browser, so that it stays signed in.
     pub(crate) fn note_use(&self, sign_in: &SignIn) {
         let now = self.plane.clock.now();
         if sign_in.used.is_none_or(|used| now < used.plus(USE_RESOLUTION_MS)) {
             return;
         }
         let (plane, step) = (self.plane.clone(), SignInStep::Use { cookie: sign_in.fingerprint });
-        // Nobody waits for it: where it fails, the next request tries again.
+        // Not awaited. If it fails, the next request retries.
         tokio::spawn(async move { plane.propose(ACTOR, Operation::SignIn { step }).await.map(|_| ()) });
     }
 
-    /// Of the secret in a text that also names the revision at which replicas know it. One that is behind waits for that.
+    /// Returns the fingerprint of the secret in `secret.revision`. A lagging replica first waits for that
+    /// revision.
     async fn fingerprint(
         &self,
         text: &str,
         of: fn(&KeyEncryptionKey, &str) -> Fingerprint,
     ) -> Option<Fingerprint> {
         let (secret, revision) = text.rsplit_once('.')?;
-        // What it names may be anything: then the secret is unknown.
+        // The revision is untrusted. If it is not reached, the lookup simply uses the current state.
         let _ = self.plane.group.wait_applied(revision.parse().ok()?, PATIENCE).await;
         Some(of(&self.key, secret))
     }

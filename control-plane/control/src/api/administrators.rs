@@ -1,4 +1,4 @@
-//! Administrators: whom the API listens to.
+//! Administrator certificates, API tokens and console sign-in.
 
 use revoq_proto::convert::{parse, parse_optional, values};
 use revoq_proto::v1;

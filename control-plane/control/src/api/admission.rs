@@ -1,5 +1,5 @@
-//! What those may do that share the secret of the replicas: join, also under the name of one that has lost its data, and say which
-//! replicas there are.
+//! Operations for holders of the replicas' secret: joining, including under the name of a replica that lost
+//! its data, and changing the set of replicas.
 
 use revoq_credentials::{NodeKind, NodeName, Operation, Revision, Seat, query};
 use revoq_proto::convert::parse;
@@ -10,19 +10,20 @@ use crate::access::{Caller, Permit};
 use crate::error::Error;
 
 impl Api {
-    /// The replicas that the cluster is to have.
+    /// Sets the desired replicas of the cluster.
     pub(crate) async fn resize(&self, caller: &Caller, replicas: Vec<v1::Seat>) -> Result<Revision, Error> {
         let seat = |seat: v1::Seat| Ok(Seat { name: parse("name", &seat.name)?, address: seat.address });
         let replicas = replicas.into_iter().map(seat).collect::<Result<_, Error>>()?;
         self.operations.resize(caller, replicas).await
     }
 
-    /// The replicas that the cluster is to have, if it was ever told.
+    /// Returns the desired replicas of the cluster. Empty if they were never set.
     pub(crate) fn seats(&self) -> Result<Vec<Seat>, Error> {
         Ok(query::seats(&self.operations.plane.stale_read()?)?)
     }
 
-    /// Who asks has been checked. Only the replica that leads does this, so that it is done once at a time.
+    /// Admits a replica that is already authenticated. Only the leader does this, so that admissions are
+    /// serialized.
     pub(crate) async fn admit(&self, request: v1::JoinRequest) -> Result<v1::JoinResponse, Error> {
         let name: NodeName = parse("name", &request.name)?;
         let operations = &self.operations;

@@ -1,4 +1,4 @@
-//! Authorities: those that we issue with, and external ones that we trust.
+//! Device authorities, both those whose key Revoq holds and trusted external ones.
 
 use revoq_proto::convert::parse;
 use revoq_proto::v1;

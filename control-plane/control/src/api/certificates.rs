@@ -1,4 +1,4 @@
-//! Certificates of devices: issuing, registering, reading.
+//! Issuing, registering and reading device certificates.
 
 use revoq_credentials::Certificate;
 use revoq_credentials::query::CertificateFilter;

@@ -1,4 +1,4 @@
-//! The cluster itself: its nodes, and letting new ones join.
+//! Cluster status, membership and recovery.
 
 use revoq_credentials::NodeId;
 use revoq_proto::convert::values;

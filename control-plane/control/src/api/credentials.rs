@@ -1,4 +1,4 @@
-//! Changes of state, the fence, and events live.
+//! State transitions, the fence, and the event stream.
 
 use std::pin::Pin;
 

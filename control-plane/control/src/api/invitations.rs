@@ -1,4 +1,4 @@
-//! Lets broker nodes join that know their secret.
+//! Issues join tokens to broker nodes that know the shared secret.
 
 use revoq_credentials::NodeKind;
 use revoq_proto::secret::Secret;
@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use super::{Api, answer};
 use crate::access::check_proof;
 
-/// The service of a replica that was told the secret.
+/// The `Joining` service of a replica that is configured with the broker nodes' secret.
 pub(crate) struct Invitations {
     api: Api,
     secret: Secret,

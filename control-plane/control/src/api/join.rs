@@ -1,8 +1,9 @@
 //! `Node.Join`: exchanges a join token for a node certificate.
 //!
-//! A node whose response is lost must be able to repeat its request, although the token is used up by then. So it first
-//! asks for an *offer*: its certificate, sealed with a key that depends on the whole request. Any replica can open the
-//! offer, and recognizes a repeated request by the node that already has this certificate.
+//! A node whose response is lost must be able to repeat its request, although the token is used up by then.
+//! So it first asks for an *offer*: its certificate, sealed with a key that depends on the whole request. Any
+//! replica can open the offer, and recognizes a repeated request by the node that already has this
+//! certificate.
 
 use prost::Message as _;
 use prost::bytes::Bytes;
@@ -136,8 +137,8 @@ impl Api {
     ) -> Result<v1::JoinResponse, Error> {
         let mut response = v1::JoinResponse { certificates, ..Default::default() };
         response.offer = self.offer_key(request)?.seal(&response.encode_to_vec())?.into();
-        // Replicas accept a recent replica certificate before they have applied its join. A broker node's certificate is
-        // useless until then, and the node needs it now for its exit proof.
+        // Replicas accept a recent replica certificate before they have applied its join. A broker node's
+        // certificate is useless until then, and the node needs it now for its exit proof.
         if kind == NodeKind::Replica {
             response.certificates.clear();
         }

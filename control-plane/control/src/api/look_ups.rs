@@ -1,5 +1,5 @@
-//! What broker nodes look up at a device's first use: certificates that no authority vouches for, passwords, and what
-//! policies ask for.
+//! Lookups by broker nodes at a device's first use: certificates that no authority vouches for, passwords,
+//! and the client attributes that policies refer to.
 
 use revoq_consensus::StateReader;
 use revoq_credentials::limits::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT};
@@ -14,8 +14,8 @@ use crate::operations::{Details, RefusedNewcomer, token_fingerprint};
 use crate::seal::KeyEncryptionKey;
 
 impl Api {
-    /// Linearizable, so that what was registered a moment ago is found through any replica. Without a quorum this
-    /// replica's own state serves: the revision tells which.
+    /// Performs a linearizable read, so that any replica finds a credential that was just registered. Without
+    /// a quorum, falls back to the local state. The revision in the response shows which state was read.
     async fn read_if_stale(&self) -> Result<StateReader, Error> {
         let plane = &self.operations.plane;
         match plane.read().await {
@@ -54,7 +54,8 @@ impl Api {
         Ok(response)
     }
 
-    /// Of two broker nodes that ask at the same time, both find what one of them had registered.
+    /// Registers a certificate on first use. If two broker nodes call concurrently, both get the same
+    /// registration.
     pub(super) async fn register_at_first_use(
         &self,
         caller: &Caller,
@@ -76,7 +77,7 @@ impl Api {
         Ok(response)
     }
 
-    /// Whatever the password's state is: a broker's view has that.
+    /// Looks up a password regardless of its state, which the broker node takes from its view.
     pub(super) async fn look_up_username(
         &self,
         request: &v1::PasswordName,
@@ -89,7 +90,7 @@ impl Api {
             Some(Password { verifier: verifier @ Verifier::Scram(_), .. }) => v1::Verifier::from(verifier),
             _ => made_up(&self.operations.key_encryption_key, &tenant, &username),
         };
-        // One that came from mosquitto is none for SCRAM.
+        // A verifier imported from Mosquitto cannot be used for SCRAM.
         let password = password.filter(|password| matches!(password.verifier, Verifier::Scram(_)));
         Ok(v1::LookUpPasswordResponse {
             password: password.as_ref().map(v1::Password::from),
@@ -98,7 +99,8 @@ impl Api {
         })
     }
 
-    /// A username that has a password, or else a token. Whatever its state is: a broker's view has that.
+    /// Looks up a username that has a password, or else a token. The broker node takes its state from its
+    /// view.
     pub(super) async fn look_up_login(
         &self,
         request: &v1::LookUpUserRequest,
@@ -118,7 +120,8 @@ impl Api {
         Ok(response)
     }
 
-    /// Whatever the credential's state is: a broker's view has that.
+    /// Looks up a client's attributes regardless of the credential's state, which the broker node takes from
+    /// its view.
     pub(super) async fn look_up_client(
         &self,
         request: &v1::LookUpDetailsRequest,
@@ -136,8 +139,8 @@ impl Api {
     }
 }
 
-/// What a client is challenged with whose username has no password: the same at every time and on every node, so that
-/// nobody can tell it from one that has (RFC 5802 section 9).
+/// Returns a fake verifier for a username that has no password. It is the same on every call and every node,
+/// so the challenge does not reveal whether the user exists (RFC 5802 section 9).
 fn made_up(key: &KeyEncryptionKey, tenant: &TenantName, username: &Username) -> v1::Verifier {
     let named = format!("{tenant}/{username}");
     let salt = key.keyed_hash(b"revoq: salts of usernames without a password", named.as_bytes());

@@ -1,5 +1,5 @@
-//! gRPC: a thin layer over the [operations](crate::operations). It turns messages into types of the domain and back, and
-//! decides nothing. Each service is a file.
+//! The gRPC API: a thin layer over the [operations](crate::operations). It converts between messages and
+//! domain types, and makes no decisions. Each service has its own file.
 
 mod administrators;
 mod admission;
@@ -44,11 +44,11 @@ use crate::error::Error;
 use crate::operations::{Operations, Part};
 use scope::TenantField;
 
-/// Serves the operations; clones share them.
+/// Serves the operations over gRPC. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Api {
     pub(crate) operations: Operations,
-    /// Where browsers reach the console of this replica, once it serves one.
+    /// The address of this replica's console, once it is being served.
     pub(crate) console: Arc<OnceLock<String>>,
 }
 
@@ -57,17 +57,18 @@ impl Api {
         Api { operations, console: Arc::default() }
     }
 
-    /// For one request of a caller, which is carried out once however often it comes. See [`Operations::once`].
+    /// Returns the API for one request, which is executed once even if it is retried. See
+    /// [`Operations::once`].
     pub(crate) fn once(&self, caller: &Caller, key: &str, request: &[u8]) -> Api {
         Api { operations: self.operations.once(caller, key, request), ..self.clone() }
     }
 
-    /// What that request came to, if it was carried out before.
+    /// Returns the outcome of the request, if it has already been executed.
     pub(crate) async fn before(&self) -> Result<Option<Outcome>, Error> {
         self.operations.before().await
     }
 
-    /// All services of this file's folder.
+    /// Returns the routes of the services that `Api` implements.
     pub(crate) fn routes(&self) -> Routes {
         macro_rules! routes {
             ($($module:ident :: $Server:ident),* $(,)?) => {{
@@ -129,7 +130,7 @@ fn chain(certificates: Vec<Vec<u8>>) -> Vec<Bytes> {
     certificates.into_iter().map(Into::into).collect()
 }
 
-/// A private key that was made here; none is empty.
+/// Encodes a generated private key. Empty if there is none.
 fn private_key(key: Option<impl AsRef<[u8]>>) -> Bytes {
     key.map(|key| Bytes::copy_from_slice(key.as_ref())).unwrap_or_default()
 }
@@ -144,7 +145,7 @@ fn next_page_token(next: Option<PageToken>) -> String {
     next.map(|token| token.to_string()).unwrap_or_default()
 }
 
-/// A state to filter by; 0 is all of them.
+/// Parses a state filter. 0 matches every state.
 fn optional_state(number: i32) -> Result<Option<State>, Error> {
     match number {
         0 => Ok(None),
@@ -152,19 +153,19 @@ fn optional_state(number: i32) -> Result<Option<State>, Error> {
     }
 }
 
-/// What denies a credential from above, and the state that brokers see.
+/// Encodes the source of an inherited denial and the resulting effective state.
 fn denied_by(above: Option<(String, State)>) -> (String, i32) {
     above.map_or_else(Default::default, |(subject, state)| (subject, v1::State::from(state).into()))
 }
 
-/// A message to a service in the name of a caller.
+/// Builds a request on behalf of a caller.
 pub(crate) fn request<M>(caller: Caller, message: M) -> Request<M> {
     let mut request = Request::new(message);
     request.extensions_mut().insert(caller);
     request
 }
 
-/// Asks a service in the name of a caller.
+/// Calls a service on behalf of a caller.
 pub(crate) async fn ask<M, T, F>(
     caller: Caller,
     message: M,

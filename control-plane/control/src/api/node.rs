@@ -100,8 +100,8 @@ impl Api {
         Ok(v1::LeaveResponse { revision: outcome.revision.0 })
     }
 
-    /// Removes the broker node that signed `proof`, and returns its id if it was a member. Only the certificate identifies
-    /// that node, never a name or an address.
+    /// Removes the broker node that signed `proof`, and returns its id if it was a member. Only the
+    /// certificate identifies that node, never a name or an address.
     async fn remove_exited(&self, caller: &Caller, proof: &v1::ExitProof) -> Result<Option<u64>, Error> {
         let Caller::Broker { node: successor, .. } = caller else {
             return Err(Error::Precondition("only broker nodes report exits".to_owned()));
@@ -152,7 +152,8 @@ impl Api {
     }
 }
 
-/// A broker must not pass for a replica: clients know those by one name.
+/// Validates the names of a server certificate. Clients identify replicas by one reserved name, which a
+/// broker node must not be able to claim.
 fn server_names(names: &[String]) -> Result<Vec<San>, Error> {
     const FIELD: &str = "names";
     if names.is_empty() || names.len() > NAMES_MAX {

@@ -1,4 +1,4 @@
-//! Where clients are: broker nodes out of service, and sessions spread anew.
+//! Draining broker nodes and rebalancing sessions.
 
 use revoq_credentials::{NodeName, Revision};
 use revoq_proto::v1;

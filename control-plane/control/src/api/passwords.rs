@@ -1,4 +1,4 @@
-//! Passwords of devices.
+//! Device passwords.
 
 use revoq_credentials::query::PasswordFilter;
 use revoq_credentials::{NewPassword, Password, Verifier};

@@ -1,4 +1,4 @@
-//! Policies: what clients may do.
+//! Authorization policies for clients.
 
 use revoq_credentials::policy::{Action, lint};
 use revoq_credentials::{Attachment, PolicyName, TenantName};

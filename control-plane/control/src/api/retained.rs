@@ -44,7 +44,7 @@ impl Retained for Api {
     }
 }
 
-/// 0 bytes of the payload are all of it.
+/// Converts a retained message, truncating its payload unless `payload_bytes_max` is 0.
 fn message(retained: RetainedMessage, payload_bytes_max: u32) -> v1::RetainedMessage {
     let RetainedMessage { topic, received, qos, size, payload } = retained;
     let (payload_withheld, mut payload) = (payload.is_none(), payload.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Selectors as they come on the wire.
+//! Converts selectors from their wire format.
 
 use revoq_credentials::Selector;
 use revoq_proto::convert::values;

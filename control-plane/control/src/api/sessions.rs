@@ -1,4 +1,4 @@
-//! Live sessions of all brokers, and those that are kept for their clients.
+//! Live sessions of all broker nodes, and persistent sessions.
 
 use prost::Message;
 use revoq_proto::convert::{parse, parse_optional};
@@ -113,7 +113,7 @@ impl Sessions for Api {
     }
 }
 
-/// As many of the first as a message has room for.
+/// Returns the longest prefix of `items` that fits in a response.
 pub(super) fn fitting<T: Message>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut items = items.collect();
     pages::cut(&mut items, pages::BYTES_MAX, Message::encoded_len);

@@ -1,4 +1,4 @@
-//! Tokens of devices.
+//! Device tokens.
 
 use revoq_credentials::Token;
 use revoq_credentials::query::TokenFilter;

@@ -1,4 +1,4 @@
-//! Topics that all devices of a tenant call the same.
+//! Topic maps, which map a common topic to a per-device topic.
 
 use revoq_proto::convert::policies::{to_topic_map, topic_map};
 use revoq_proto::convert::{ConvertError, parse};

@@ -1,4 +1,4 @@
-//! Messages: what clients publish, and what administrators publish.
+//! Following and publishing messages as an administrator.
 
 use std::pin::Pin;
 

@@ -1,4 +1,4 @@
-//! Administrators: whom the API listens to.
+//! Administrator certificates and API tokens.
 
 use aws_lc_rs::rand;
 use base64::Engine as _;
@@ -15,50 +15,50 @@ use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 use crate::signer::{ClusterRole, Csr, GeneratedKey, NodeRequest};
 
-/// By default that of a program's token: 90 days.
+/// The default lifetime of an API token.
 const ACCESS_MS: u64 = 90 * DAY_MS;
 const ACCESS_TOKEN_BYTES: usize = 32;
-/// So that programs that look for secrets in sources know one.
+/// Lets secret scanners recognize a token in source code.
 const ACCESS_TOKEN_PREFIX: &str = "revoq_";
-/// The longest that an administrator's certificate is valid.
+/// The maximum lifetime of an administrator's certificate.
 const TTL_MAX_MS: u64 = 10 * YEAR_MS;
 
-/// An administrator to be.
+/// A request to create an administrator.
 pub(crate) struct NewAdministrator {
     pub(crate) name: AdministratorName,
     pub(crate) role: Role,
-    /// The only tenant that it may see and change; `None`: the whole cluster.
+    /// The tenant that the administrator is restricted to; `None` for the whole cluster.
     pub(crate) tenant: Option<TenantName>,
-    /// 0: a year.
+    /// 0 means one year.
     pub(crate) ttl_ms: u64,
-    /// PKCS#10, DER or PEM; `None`: a key is made.
+    /// PKCS#10, as DER or PEM. If `None`, a key is generated.
     pub(crate) csr: Option<Vec<u8>>,
 }
 
-/// A program to be, which shows a token.
+/// A request to create an API token.
 pub(crate) struct NewAccess {
     pub(crate) name: AdministratorName,
     pub(crate) role: Role,
     /// As in [`NewAdministrator`].
     pub(crate) tenant: Option<TenantName>,
-    /// 0: 90 days.
+    /// 0 means 90 days.
     pub(crate) ttl_ms: u64,
 }
 
-/// What it is given.
+/// A new API token.
 pub(crate) struct CreatedAccess {
     pub(crate) revision: Revision,
-    /// Given out once, and stored nowhere.
+    /// Returned once and never stored.
     pub(crate) token: Zeroizing<String>,
     pub(crate) not_after: Millis,
 }
 
-/// What a new administrator is given.
+/// The credentials of a new administrator.
 pub(crate) struct IssuedAdministrator {
     pub(crate) revision: Revision,
     /// DER, leaf first.
     pub(crate) certificates: Vec<Vec<u8>>,
-    /// PKCS#8, DER; where it was made here.
+    /// PKCS#8 DER, if the key was generated here.
     pub(crate) private_key: Option<Zeroizing<Vec<u8>>>,
     pub(crate) cluster_authority: Vec<u8>,
 }
@@ -100,7 +100,7 @@ impl Operations {
         })
     }
 
-    /// Lets a program in that shows a token.
+    /// Creates an API token.
     pub(crate) async fn create_access(
         &self,
         caller: &Caller,
@@ -114,7 +114,7 @@ impl Operations {
         let administrator =
             Administrator { name, role, fingerprint, not_after, tenant, shows: Some(Shown::Token) };
         let revision = self.add_administrator(permit, administrator).await?.revision;
-        // Any replica can tell whether it is new enough to know it.
+        // The revision lets any replica tell whether its state is recent enough to contain the token.
         let token = Zeroizing::new(format!("{}.{revision}", token.as_str()));
         Ok(CreatedAccess { revision, token, not_after })
     }
@@ -171,7 +171,7 @@ impl Operations {
     }
 }
 
-/// The administrator that a name means: the one of the scope, or, without a scope, the cluster-wide one or the only one.
+/// Resolves a name to the administrator in `scope` or, without a scope, to the cluster-wide or only one.
 fn choose(
     mut namesakes: Vec<Administrator>,
     scope: Option<&TenantName>,
@@ -193,12 +193,13 @@ fn new_access_token() -> Result<String, Error> {
     Ok(format!("{ACCESS_TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
 }
 
-/// By which a program is found that shows a token. It cannot be that of a certificate, which everybody may know.
+/// Returns the lookup key of an API token. It is a keyed hash, so it cannot equal the fingerprint of a
+/// certificate, which is public.
 pub(crate) fn access_fingerprint(key: &KeyEncryptionKey, token: &str) -> Fingerprint {
     Fingerprint(key.keyed_hash(b"revoq: access", token.as_bytes()))
 }
 
-/// Who may make and remove administrators of a tenant, or of the cluster.
+/// Returns the reach needed to manage the administrators of a tenant, or of the cluster.
 fn reach(tenant: Option<&TenantName>) -> Reach<'_> {
     tenant.map_or(Reach::Cluster, Reach::Tenant)
 }

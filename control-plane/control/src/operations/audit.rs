@@ -9,29 +9,29 @@ use super::{Operations, conflicts};
 use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 
-/// Entries that are read at a time where those about one tenant are looked for, ...
+/// The number of entries per read in a filtered search.
 const PAGE: usize = 1_000;
-/// ... and how often at most: the rest is for the next call.
+/// The maximum number of reads per search. The next call continues from there.
 const PAGES_MAX: usize = 50;
 
-/// Entries of one command that are shown.
+/// The maximum number of entries returned for one command.
 const ENTRIES_AT_MAX: usize = 20;
 
 /// Entries of the audit log.
 pub(crate) struct AuditEntries {
     pub(crate) entries: Vec<AuditEntry>,
     pub(crate) revision: Revision,
-    /// The number of the last entry there is.
+    /// The number of the last entry in the log.
     pub(crate) last: u64,
-    /// Entries up to this number were looked at: the next call goes on after it.
+    /// The entry number at which the scan stopped. The next call continues from it.
     pub(crate) until: u64,
-    /// Only entries about this tenant are here.
+    /// The tenant by which the entries are filtered, if any.
     pub(crate) tenant: Option<TenantName>,
 }
 
 impl Operations {
-    /// The newest entries first that contain a text as their actor, action or subject; only those with a number below `before`, if that is
-    /// not 0.
+    /// Returns the entries whose actor, action or subject contains `text`, newest first. Unless `before` is
+    /// 0, only entries with a lower number are returned.
     pub(crate) async fn latest_audit(
         &self,
         caller: &Caller,
@@ -52,7 +52,7 @@ impl Operations {
         Ok(AuditEntries { entries, revision, last, until, tenant: permit.tenant().cloned() })
     }
 
-    /// What the command at a revision did.
+    /// Returns the entries of the command at `revision`.
     pub(crate) async fn audit_at(
         &self,
         caller: &Caller,
@@ -63,7 +63,8 @@ impl Operations {
         Ok(entries.into_iter().filter_map(|entry| visible(entry, permit.tenant())).collect())
     }
 
-    /// The entries with a number above `after`, about a tenant or about anything; 0 rows are as many as is usual.
+    /// Lists the entries numbered above `after`, optionally for one tenant. If `rows` is 0, the default page
+    /// size applies.
     pub(crate) async fn list_audit(
         &self,
         caller: &Caller,
@@ -133,7 +134,7 @@ fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>
     Ok(entries)
 }
 
-/// The newest entries below `before` that are wanted, and down to which one was looked.
+/// Returns the newest entries below `before` that `wanted` accepts, and the number at which the scan stopped.
 fn latest(
     reader: &dyn Reader,
     mut before: u64,
@@ -160,7 +161,7 @@ fn latest(
     Ok((found, before))
 }
 
-/// The entries about a tenant, and up to which one was looked.
+/// Returns the entries about a tenant, and the number at which the scan stopped.
 fn about(
     reader: &dyn Reader,
     after: u64,

@@ -1,4 +1,4 @@
-//! Authorities: those that we issue with, and external ones that we trust.
+//! Device authorities, both those whose key Revoq holds and trusted external ones.
 
 use revoq_credentials::{
     Authority, AuthorityName, Fingerprint, FirstUse, Millis, Operation, Refusal, Revision, Role, Status,
@@ -14,18 +14,18 @@ use crate::signer::device::{self, DeviceRequest};
 use crate::signer::{AuthorityProfile, SUBJECT_CHARACTERS_MAX, Signer, not_before, seconds};
 
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
-/// What the authority is called that is made where a tenant has none.
+/// The name of the authority that is created automatically for a tenant that has none.
 const FIRST_AUTHORITY: &str = "devices";
 const INDEXING: &str = "more certificates are being indexed in the background, so the count may be too low; suspending or revoking \
                         the authority already reaches all of them";
 
-/// An authority that is to be made here.
+/// A request to create an authority.
 pub(crate) struct NewAuthority {
     pub(crate) tenant: TenantName,
     pub(crate) name: AuthorityName,
-    /// Of its subject; empty: its name.
+    /// The subject common name. If empty, `name` is used.
     pub(crate) common_name: String,
-    /// 0: ten years.
+    /// 0 means ten years.
     pub(crate) ttl_ms: u64,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct NewAuthority {
 pub(crate) struct AddedAuthority {
     pub(crate) authority: Authority,
     pub(crate) revision: Revision,
-    /// Of a trusted one: registered certificates that it signed, and that fall with it from now on.
+    /// For an external authority, the number of registered certificates below it. Denying it now denies them.
     pub(crate) linked: u64,
     pub(crate) warnings: Vec<String>,
 }
@@ -59,8 +59,10 @@ impl Operations {
         self.add_authority(permit, authority).await
     }
 
-    /// Makes the first authority of a tenant, for a certificate that is to be issued. Of two calls at once one makes it: both give
-    /// it the same name. `None`: it is there by now, or the caller may not make any.
+    /// Creates a tenant's first authority in order to issue a certificate.
+    ///
+    /// Concurrent calls use the same name, so only one creates it. Returns `None` if the authority already
+    /// exists or the caller may not create authorities.
     pub(super) async fn create_first_authority(
         &self,
         caller: &Caller,
@@ -77,7 +79,7 @@ impl Operations {
             common_name: Some(common_name)
                 .filter(|name| name.len() <= SUBJECT_CHARACTERS_MAX)
                 .unwrap_or_default(),
-            // The next certificate that is asked for like this one fits too.
+            // Long enough to also cover a later certificate with the same lifetime.
             ttl_ms: wanted.ttl_ms.saturating_mul(2).clamp(AUTHORITY_TTL_MS, TTL_MAX_MS),
         };
         match self.apart().create_authority(caller, new).await {
@@ -87,7 +89,7 @@ impl Operations {
         }
     }
 
-    /// Trusts an external authority; its certificate is DER or PEM. `first_use` as in [`Authority`].
+    /// Trusts an external authority, given its certificate as DER or PEM. See [`Authority`] for `first_use`.
     pub(crate) async fn trust_authority(
         &self,
         caller: &Caller,
@@ -142,7 +144,7 @@ impl Operations {
             return Ok(());
         }
         let (reader, authority) = (self.read(permit).await?, authority.clone());
-        // A second copy of a trusted certificate is refused for everybody, as a conflict.
+        // A duplicate of a trusted certificate is rejected as a conflict, whoever the caller is.
         let crosses = off_the_workers(move || {
             let is_new = query::authority_by_fingerprint(&reader, &authority.fingerprint)?.is_none();
             Ok(is_new && plan::crosses_tenants(&reader, &authority)?)
@@ -168,7 +170,10 @@ impl Operations {
         Ok(Listed { items, revision: Revision(reader.applied()) })
     }
 
-    /// DER. It is public, but a scoped call stays within its tenant. From this replica's own state: a root does not change.
+    /// Returns the authority's certificate as DER.
+    ///
+    /// The certificate is public, but a scoped call stays within its tenant. It never changes, so a local
+    /// read suffices.
     pub(crate) fn authority_root(
         &self,
         caller: &Caller,
@@ -206,7 +211,7 @@ fn row(
     })
 }
 
-/// The only certificate of DER or a PEM text.
+/// Extracts exactly one certificate from DER or PEM input.
 fn one_certificate(bytes: &[u8]) -> Result<Vec<u8>, Error> {
     let mut given = certificates(bytes)?;
     if given.len() > 1 {
@@ -216,7 +221,7 @@ fn one_certificate(bytes: &[u8]) -> Result<Vec<u8>, Error> {
     Ok(given.remove(0))
 }
 
-/// DER as it is, or every certificate of a PEM text.
+/// Returns DER input unchanged, or every certificate in PEM input.
 pub(super) fn certificates(bytes: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     pem::der_or_all_pem("certificate", pem::CERTIFICATE, bytes)
         .map_err(|error| Error::invalid("certificate", "PEM", error.to_string()))

@@ -35,7 +35,7 @@ pub(crate) struct Replay {
 pub(crate) struct Replayed {
     /// The last entry that has been replayed.
     pub(crate) until: u64,
-    /// The items that this request left.
+    /// The items that this request left unfinished.
     pub(crate) unfinished: Vec<Unfinished>,
     /// Covers this and all earlier requests.
     pub(crate) progress: ReplayProgress,
@@ -163,7 +163,8 @@ impl Operations {
     }
 }
 
-/// Whether the change is already in effect, or concerns something that does not exist and so grants no access.
+/// Whether the change is already in effect, or concerns something that does not exist and so grants no
+/// access.
 fn is_so_already(error: &Error) -> bool {
     matches!(
         error,

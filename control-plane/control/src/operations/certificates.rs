@@ -1,4 +1,4 @@
-//! Certificates of devices: issuing, registering, reading.
+//! Issuing, registering and reading device certificates.
 
 use revoq_credentials::plan::{self, Placement};
 use revoq_credentials::query::{self, Admissions, CertificateFilter, Selection};
@@ -20,18 +20,19 @@ use crate::error::Error;
 use crate::signer::device::{self, DeviceRequest};
 use crate::signer::{Csr, GeneratedKey, NAMES_MAX, PublicKey, San};
 
-/// What a device's certificate is to be.
+/// A request for a device certificate.
 pub(crate) struct WantedCertificate {
     pub(crate) tenant: TenantName,
-    /// Created where it does not exist.
+    /// Created if it does not exist.
     pub(crate) device: DeviceName,
-    /// `None`: the tenant's only one.
+    /// `None` selects the tenant's only authority.
     pub(crate) authority: Option<AuthorityName>,
-    /// Of its subject; empty: that of the signing request, else the device's name.
+    /// The subject common name. If empty, it is taken from the CSR, or else from the device name.
     pub(crate) common_name: String,
-    /// 0: a year.
+    /// 0 means one year.
     pub(crate) ttl_ms: u64,
-    /// Subject alternative names: `DNS:…`, `IP:…`, `URI:…` or `email:…`. None: those of the signing request.
+    /// Subject alternative names: `DNS:…`, `IP:…`, `URI:…` or `email:…`. If empty, they are taken from the
+    /// CSR.
     pub(crate) names: Vec<String>,
 }
 
@@ -53,17 +54,17 @@ pub(crate) struct IssuedCertificate {
     pub(crate) certificate: Certificate,
     /// DER, leaf first, root last.
     pub(crate) chain: Vec<Vec<u8>>,
-    /// PKCS#8, DER; where it was made here.
+    /// PKCS#8 DER, if the key was generated here.
     pub(crate) private_key: Option<Zeroizing<Vec<u8>>>,
     pub(crate) revision: Revision,
-    /// Earlier than it was asked for.
+    /// Whether the requested lifetime was shortened to end with that of the authority.
     pub(crate) ends_with_authority: bool,
-    /// The tenant had no authority: the one that was made for this.
+    /// The authority that was created for this request because the tenant had none.
     pub(crate) created_authority: Option<AuthorityName>,
 }
 
 impl Operations {
-    /// With a key that is made here, given out once, and stored nowhere.
+    /// Issues a certificate for a generated key, which is returned once and never stored.
     pub(crate) async fn issue_certificate(
         &self,
         caller: &Caller,
@@ -77,7 +78,7 @@ impl Operations {
         Ok(IssuedCertificate { private_key: Some(key.private()), ..issued })
     }
 
-    /// For a signing request (PKCS#10), DER or PEM.
+    /// Issues a certificate for a PKCS#10 signing request, given as DER or PEM.
     pub(crate) async fn sign_certificate(
         &self,
         caller: &Caller,
@@ -123,7 +124,8 @@ impl Operations {
         })
     }
 
-    /// A device's certificate as it is, DER or PEM, with those that lead to its authority where it has them.
+    /// Registers an existing device certificate, given as DER or PEM and optionally followed by its
+    /// intermediates.
     pub(crate) async fn register_certificate(
         &self,
         caller: &Caller,
@@ -136,7 +138,7 @@ impl Operations {
         let der = given.remove(0);
         device::expect_key_taken(&der)?;
         let placed = self.place(permit, &tenant, &der, given).await?;
-        // A certificate that is registered already is refused for everybody, as a conflict.
+        // A certificate that is already registered is rejected as a conflict, whoever the caller is.
         if placed.crosses_tenants
             && !overlaps::may_cross_tenants(permit)
             && query::certificate_by_fingerprint(&self.read(permit).await?, &Fingerprint::of(&der))?.is_none()
@@ -144,7 +146,8 @@ impl Operations {
             return Err(overlaps::forbidden("this certificate's issuer"));
         }
         let Placement { authority, registration, .. } = placed;
-        // Intermediates alone matter only to an authority that is trusted later. The first release does not store them.
+        // Intermediates alone matter only to an authority that is trusted later. The first release does not
+        // store them.
         let is_stored = authority.is_some()
             || (!registration.companions.is_empty()
                 && self.plane.expect_known(Feature::LinkedCertificates).await.is_ok());
@@ -209,7 +212,7 @@ impl Operations {
     }
 }
 
-/// The one certificate that a selector names, with its DER.
+/// Returns the single certificate that a selector matches, including its DER.
 pub(super) fn one(reader: &dyn Reader, selector: &Selector) -> Result<Certificate, Error> {
     let Selection::Credentials { credentials, .. } = query::select(reader, selector)? else {
         return Err(Error::invalid("selector", selector, "name one certificate"));
@@ -243,7 +246,7 @@ fn names(texts: &[String]) -> Result<Vec<San>, Error> {
     texts.iter().map(|text| San::parse(FIELD, text)).collect()
 }
 
-/// The certificate as it stands now that it is added.
+/// Builds the record of a certificate that was just added.
 fn added(new: NewCertificate, outcome: &Outcome) -> Certificate {
     Certificate {
         id: outcome.certificate.unwrap_or(new.id),

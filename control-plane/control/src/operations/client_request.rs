@@ -1,4 +1,4 @@
-//! What a client may ask a broker node for, as somebody wants to know whether it may.
+//! Client requests for testing policies.
 
 use std::str::FromStr;
 
@@ -16,7 +16,7 @@ pub(crate) enum ClientRequest {
 }
 
 impl ClientRequest {
-    /// From its parts. What an action does not have is empty, 0 or false.
+    /// Validates and builds a request. Arguments that do not apply to `action` must be empty, 0 or `false`.
     pub(crate) fn new(action: Action, topic: &str, qos: u32, retain: bool) -> Result<ClientRequest, Error> {
         let known = u8::try_from(qos).ok().and_then(QoS::from_code);
         let known = known.ok_or_else(|| Error::invalid("qos", qos, "give 0, 1 or 2"))?;
@@ -37,7 +37,7 @@ impl ClientRequest {
     }
 }
 
-/// Reads a topic name or a topic filter, or says which rule the text breaks (MQTT 4.7, 4.8.2).
+/// Parses a topic name or topic filter. The error names the violated rule (MQTT 4.7, 4.8.2).
 fn parse<T: FromStr<Err = Fault>>(topic: &str) -> Result<T, Error> {
     topic.parse::<T>().map_err(|fault| {
         let rule = match fault {

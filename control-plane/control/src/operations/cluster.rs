@@ -1,4 +1,4 @@
-//! The cluster itself: its nodes, and letting new ones join.
+//! Cluster status, join tokens and node removal.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ use crate::error::Error;
 use crate::plane::NodeStatus;
 use crate::survey::{GroupSurvey, Survey};
 
-/// How long a join token lasts where nobody says, and at most.
+/// The default lifetime of a join token.
 const TOKEN_TTL_MS: u64 = 60 * 60 * 1_000;
 const USED_AT_ONCE_MS: u64 = 60_000;
 const TOKEN_TTL_MAX_MS: u64 = 366 * DAY_MS;
 
-/// The cluster as the answering replica sees it.
+/// The cluster as the responding replica sees it.
 pub(crate) struct ClusterStatus {
     pub(crate) name: String,
     pub(crate) survey: Survey,
@@ -29,12 +29,12 @@ pub(crate) struct ClusterStatus {
     pub(crate) nodes: Vec<NodeStatus>,
     pub(crate) lease: Duration,
     pub(crate) counts: Counts,
-    /// The answering replica.
+    /// The responding replica.
     pub(crate) node: u64,
     pub(crate) digest: Vec<u8>,
-    /// In use: nodes that do not know them are kept out.
+    /// The features in use. Nodes that do not support them are rejected.
     pub(crate) features: Vec<String>,
-    /// What stands open.
+    /// Warnings about conditions that need an operator's attention.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -77,7 +77,8 @@ impl Operations {
         Ok(status)
     }
 
-    /// Makes a token with which nodes join; `uses` without a number: without limit (brokers only). 0 ms are an hour.
+    /// Creates a join token. If `uses` is `None`, it can be used any number of times (broker nodes only). A
+    /// `ttl_ms` of 0 means one hour.
     pub(crate) async fn create_join_token(
         &self,
         caller: &Caller,
@@ -104,7 +105,7 @@ impl Operations {
         Ok((token.to_string(), expires))
     }
 
-    /// A token for one node, which uses it at once. Who asks has been checked.
+    /// Creates a single-use join token for immediate use. The requester must already be authenticated.
     pub(crate) fn token_for_one(
         &self,
         kind: NodeKind,
@@ -125,7 +126,7 @@ impl Operations {
             )));
         }
         if let Some(row) = replica.as_ref().filter(|row| seats.iter().any(|seat| seat.name == row.name)) {
-            // Its secret would let it in again at once.
+            // Otherwise the replica could rejoin immediately with the shared secret.
             seats.retain(|seat| seat.name != row.name);
             return self.resize(caller, seats).await;
         }
@@ -135,7 +136,8 @@ impl Operations {
         Ok(self.change(permit, Operation::RemoveNode { node }).await?.revision)
     }
 
-    /// DER, for anybody. From this replica's own state: the root does not change.
+    /// Returns the cluster's root certificate as DER. It is public and never changes, so a local read
+    /// suffices.
     pub(crate) fn cluster_root(&self) -> Result<Vec<u8>, Error> {
         Ok(self.cluster_authority(&self.plane.stale_read()?)?.root().to_vec())
     }

@@ -1,7 +1,7 @@
-//! Hides who holds a name, certificate or token from calls that are limited to another tenant.
+//! Hides the owner of a name, certificate or token from calls that are limited to another tenant.
 //!
-//! The text of a refusal is part of the hashed audit log, so `apply` must keep producing it. It is redacted on the way
-//! out: in the error, and in the audit entries that a scoped call lists.
+//! The text of a refusal is part of the hashed audit log, so `apply` must keep producing it. It is redacted
+//! on output: in the error, and in the audit entries that a scoped call lists.
 
 use revoq_credentials::{AuditEntry, Fingerprint, Refusal, TenantName, query};
 use revoq_rows::{ReadError, Reader};
@@ -12,7 +12,7 @@ use crate::error::Error;
 /// All that a scoped call learns about a conflict with another tenant.
 const IN_USE: &str = "it is in use";
 
-/// Kinds of things whose conflicts never involve a second tenant. Conflicts of any other kind are redacted.
+/// Resource kinds whose conflicts never involve a second tenant. All other conflicts are redacted.
 const UNIQUE_PER_TENANT: [&str; 5] =
     ["tenant", "administrator", "authority", "device", "certificate with serial number"];
 
@@ -44,14 +44,14 @@ pub(super) fn redact_entry(entry: &mut AuditEntry) {
     }
 }
 
-/// The error for a token that equals a username, or the reverse. The other may be of any tenant, so only cluster-wide
-/// callers are given the `reason`.
+/// The error for a token that equals a username, or the reverse. The other may be of any tenant, so only
+/// cluster-wide callers are given the `reason`.
 pub(super) fn secret_in_use(permit: Permit<'_>, field: &'static str, reason: &str) -> Error {
     let reason = if permit.caller().bound_to().is_some() { IN_USE } else { reason };
     Error::invalid(field, "…", format!("{reason}; give another"))
 }
 
-/// Whether the conflicting thing belongs to `scope`.
+/// Whether the conflicting resource belongs to `scope`.
 fn is_within(reader: &dyn Reader, scope: &TenantName, what: &str, value: &str) -> Result<bool, ReadError> {
     let owner = match (what, value.parse::<Fingerprint>(), value.parse()) {
         ("certificate with fingerprint", Ok(fingerprint), _) => {

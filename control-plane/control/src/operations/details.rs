@@ -1,25 +1,26 @@
-//! What is known of a client beyond the names of its device and its tenant. Policies may ask for it.
+//! Client attributes that policies can refer to, other than the device and tenant names.
 
 use revoq_credentials::{
     Certificate, DeviceName, Fingerprint, Labels, Password, TenantName, Username, query, x509,
 };
 use revoq_rows::{ReadError, Reader};
 
-/// What there is not, is empty.
+/// The attributes of a client. Missing attributes are empty.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
-    /// Of its device.
+    /// The labels of the device.
     pub(crate) labels: Labels,
-    /// Of its password.
+    /// The username of the password credential.
     pub(crate) username: Option<Username>,
-    /// The common name in its certificate.
+    /// The common name in the certificate.
     pub(crate) common_name: Option<String>,
-    /// The first URI among the alternative names in its certificate.
+    /// The first URI among the certificate's subject alternative names.
     pub(crate) uri: Option<String>,
 }
 
 impl Details {
-    /// Of a client that shows a certificate, a password or a token with this fingerprint. Empty where there is none.
+    /// Looks up the attributes for the certificate, password or token with this fingerprint. They are empty
+    /// if there is no such credential.
     pub(crate) fn of_credential(
         reader: &dyn Reader,
         fingerprint: &Fingerprint,
@@ -36,7 +37,7 @@ impl Details {
         }
     }
 
-    /// Of a client of a device that shows these.
+    /// Looks up the attributes of a device that authenticates with the given credentials.
     pub(crate) fn of(
         reader: &dyn Reader,
         tenant: &TenantName,

@@ -50,7 +50,7 @@ impl Operations {
         Ok(PartOf::of(pages::fit(part.rows, read)?, reader.applied()))
     }
 
-    /// The first devices whose names begin so.
+    /// Returns up to `limit` devices whose names start with `beginning`.
     pub(crate) async fn find_devices(
         &self,
         caller: &Caller,
@@ -63,7 +63,8 @@ impl Operations {
         Ok(query::devices_named(&reader, tenant, beginning, limit)?)
     }
 
-    /// Of a device with many certificates, the last come without their DER.
+    /// Returns a device with its credentials. Certificates beyond the response size limit are returned
+    /// without their DER.
     pub(crate) async fn show_device(
         &self,
         caller: &Caller,

@@ -1,4 +1,4 @@
-//! Sessions that the log of messages keeps for clients that are away, and that a change would discard.
+//! Counts the offline sessions in the message log that a change would discard.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,17 +22,18 @@ use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::sessions::{SessionCount, SessionFilter};
 
-/// Under this name their count stands beside those of broker nodes.
+/// The node name under which this count is listed with those of the broker nodes.
 const REPLICAS: &str = "replicas";
 
 /// How long a dry run waits for the message log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// By tenant and number.
+/// Sessions, identified by tenant and session number.
 type Sessions = BTreeSet<(String, Position)>;
 
 impl Operations {
-    /// Counts the offline sessions that match the filters marked as discarding. `None` if there is nothing to count.
+    /// Counts the offline sessions that match the filters marked as discarding. `None` if there is nothing to
+    /// count.
     pub(super) async fn count_discarded(
         &self,
         permit: Permit<'_>,
@@ -78,7 +79,8 @@ impl States {
         })
     }
 
-    /// The credentials of sessions that end with a tenant or an authority.
+    /// Returns the credentials of the sessions that end with the tenant, authority or serial number in
+    /// `filter`.
     fn credentials_of(&self, filter: &SessionFilter) -> Result<Vec<Fingerprint>, ReadError> {
         let (mut found, mut failed) = (Vec::new(), Ok(()));
         let mut admissions = Admissions::new(&self.credentials)?;
@@ -94,7 +96,7 @@ impl States {
         failed.map(|()| found)
     }
 
-    /// Sessions that subscribe to a topic of the map, by either name.
+    /// Adds the sessions that subscribe to a topic of the map, by either name.
     fn add_mapped(
         &self,
         tenant: &TenantName,
@@ -121,7 +123,7 @@ impl States {
         })
     }
 
-    /// What a client calls otherwise. Of a device that is deleted nobody knows that any more.
+    /// Returns the topic maps of a client. They are empty if its device has been deleted.
     fn names(&self, tenant: &TenantName, client: &revoq_shard::Client<'_>, now: Millis) -> TopicMaps {
         let (device, client_id) = (client.device.parse::<DeviceName>().ok(), Some(client.id.to_owned()));
         let client = Client { tenant: tenant.clone(), device, client_id };
@@ -129,7 +131,7 @@ impl States {
     }
 }
 
-/// Whether the sessions of a tenant that used a credential end with what the filter names.
+/// Whether `filter` matches the sessions in `tenant` that used `credential`.
 fn is_of(
     admissions: &mut Admissions<'_>,
     credential: &Fingerprint,

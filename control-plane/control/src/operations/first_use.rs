@@ -1,5 +1,5 @@
-//! Certificates that are not registered when their device first connects: the rules of external authorities for them, and
-//! what comes of these.
+//! Registration on first use: applies the rules of external authorities to certificates that are not
+//! registered when their device first connects.
 
 use revoq_credentials::{
     AuthorityName, AuthorityView, DeviceName, Fingerprint, FirstUse, Millis, Newcomer, NotTaken, Operation,
@@ -14,15 +14,15 @@ use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::signer::device;
 
-/// A certificate that is not registered.
+/// A certificate whose registration on first use was refused.
 pub(crate) struct RefusedNewcomer {
-    /// For people.
+    /// A human-readable reason.
     pub(crate) why: String,
-    /// Whose it would be, where that is known.
+    /// The device that the certificate would belong to, if known.
     pub(crate) device: Option<(TenantName, DeviceName)>,
 }
 
-/// Whose rule takes a certificate, and what it makes of it.
+/// The authority whose rule accepts a certificate, and the registration that the rule derives from it.
 struct Made {
     by: AuthorityView,
     device: DeviceName,
@@ -30,7 +30,8 @@ struct Made {
 }
 
 impl Operations {
-    /// Gives an external authority another rule; `None`: its certificates have to be registered by somebody.
+    /// Sets the first-use rule of an external authority. With `None`, its certificates must be registered
+    /// explicitly.
     pub(crate) async fn set_first_use(
         &self,
         caller: &Caller,
@@ -43,7 +44,7 @@ impl Operations {
         let before = query::authority(&reader, &tenant, &authority)?;
         let before = before
             .ok_or_else(|| Error::NotFound { what: "authority", value: format!("{tenant}/{authority}") })?;
-        // What changes nothing needs no feature.
+        // A no-op does not require the feature.
         if before.first_use == first_use {
             return Ok(Revision(reader.applied()));
         }
@@ -52,8 +53,11 @@ impl Operations {
         Ok(self.fulfil(permit, operation).await?.revision)
     }
 
-    /// Registers a certificate that a broker node does not know, if the rule of an external authority takes it. Verifies
-    /// everything itself. `None`: it is registered by now, be it by somebody else.
+    /// Registers a certificate that is unknown to a broker node, if the rule of an external authority accepts
+    /// it.
+    ///
+    /// Verifies the chain itself. Returns `None` if the certificate is now registered, whether by this call
+    /// or another.
     pub(crate) async fn register_newcomer(
         &self,
         caller: &Caller,
@@ -97,7 +101,7 @@ impl Operations {
         (new.registration, new.taken) = (Some(registration), Some(taken));
         let (id, whose) = (new.id, format!("{}/{}", new.tenant, new.device));
         let operation = Operation::AddCertificate { certificate: Box::new(new) };
-        // Devices that are refused come back for ever: that fills no log.
+        // Rejected devices retry indefinitely, so a dry run comes first to keep them from filling the log.
         let reader = self.read(permit).await?;
         if let Err(refusal) = self.rehearse(&reader, permit, operation.clone())?.result {
             return Ok(Some(refusal));

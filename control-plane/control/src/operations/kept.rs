@@ -1,4 +1,4 @@
-//! Sessions that the log of messages keeps for their clients.
+//! Persistent sessions in the message log.
 
 use std::fmt;
 use std::time::Duration;
@@ -14,22 +14,23 @@ use crate::access::{Action, Caller, Permit, Reach};
 use crate::blocking::off_the_workers;
 use crate::error::Error;
 
-/// Sessions of one part of a search.
+/// The maximum number of sessions per page of a search.
 const SESSIONS_MAX: usize = 20;
-/// Sessions that are looked at for it.
+/// The maximum number of sessions scanned per page.
 const LOOKS: usize = 200_000;
-/// Messages that are counted for it, ...
+/// The maximum number of queued messages counted per page.
 const MESSAGES_COUNTED: usize = 100_000;
-/// ... and their bytes.
+/// The maximum number of queued bytes counted per page.
 const BYTES_COUNTED: u64 = 256 * 1024 * 1024;
-/// Subscriptions that a session shows, ...
+/// The maximum number of subscriptions listed per session.
 const SUBSCRIPTIONS_SHOWN: usize = 100;
-/// ... and the bytes of their filters.
+/// The maximum total size of the listed filters.
 const FILTER_BYTES_SHOWN: usize = 64 * 1024;
-/// A connected client that has not acknowledged a message for so long is slow.
+/// A connected client is reported as slow if a message stays unacknowledged for longer than this.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// For entries with an administrator's command, until quotas are in force. Such an entry publishes at most one will.
+/// For entries with an administrator's command, until quotas are in force. Such an entry publishes at most
+/// one will.
 const NO_LIMITS: Limits = Limits {
     queue_messages: u64::MAX,
     queue_bytes: u64::MAX,
@@ -41,18 +42,19 @@ const NO_LIMITS: Limits = Limits {
 pub(super) const NOT_IN_THE_LOG: &str = "this cluster keeps sessions in the memory of broker nodes, which do not list them: the metric \
     revoq_broker_sessions_away counts them, and a client discards its own by connecting with Clean Start";
 
-/// Which kept sessions are looked for.
+/// The criteria of a search for persistent sessions.
 pub(crate) struct SoughtSessions {
     pub(crate) client_id: String,
-    /// `None`: of every tenant that the caller may see.
+    /// `None` searches every tenant that the caller may see.
     pub(crate) tenant: Option<TenantName>,
-    /// `None`: of every device. Empty: of clients that showed no credential.
+    /// `None` searches every device. An empty name selects anonymous clients.
     pub(crate) device: Option<String>,
-    /// Where the search goes on.
+    /// The cursor at which the search resumes.
     pub(crate) from: Option<Place>,
 }
 
-/// Where a search goes on: in a tenant, behind one of its devices. As text `tenant` or `tenant/device`.
+/// A search cursor: a tenant and, optionally, the device after which to resume. Its text form is `tenant` or
+/// `tenant/device`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Place {
     tenant: String,
@@ -75,21 +77,21 @@ impl fmt::Display for Place {
     }
 }
 
-/// A part of what a search comes to.
+/// A page of search results.
 #[derive(Default)]
 pub(crate) struct FoundSessions {
     pub(crate) sessions: Vec<KeptSession>,
-    /// `None`: this was the last.
+    /// `None` on the last page.
     pub(crate) next: Option<Place>,
 }
 
-/// One kept session.
+/// Identifies a persistent session.
 pub(crate) struct NamedSession {
     pub(crate) tenant: TenantName,
-    /// Empty: of a client that showed no credential.
+    /// Empty for an anonymous client.
     pub(crate) device: String,
     pub(crate) client_id: String,
-    /// 0: the one that there is.
+    /// The session number. 0 matches the client's current session.
     pub(crate) number: u64,
 }
 
@@ -99,31 +101,32 @@ impl NamedSession {
     }
 }
 
-/// A kept session, and what waits for its client.
+/// A persistent session and its backlog.
 pub(crate) struct KeptSession {
     pub(crate) tenant: String,
     pub(crate) device: String,
     pub(crate) client_id: String,
     pub(crate) kept: Kept,
-    /// Where the client is connected: number and name of the broker node.
+    /// The id and name of the broker node that the client is connected to.
     pub(crate) node: Option<(u64, String)>,
-    /// The first ones.
+    /// Truncated to the listing limits.
     pub(crate) subscriptions: Vec<Subscribed>,
     pub(crate) subscriptions_count: usize,
     pub(crate) backlog: Backlog,
     pub(crate) drops: Drops,
-    /// Why that waits, in a sentence.
+    /// A sentence that explains why the messages are still queued.
     pub(crate) why: String,
 }
 
-/// The states of both logs, each at least as new as everything that was answered before.
+/// Linearizable reads of the credential state and of the message log.
 pub(super) struct States {
     pub(super) credentials: StateReader,
     pub(super) messages: StateReader,
 }
 
 impl Operations {
-    /// Looks for the kept sessions of a client identifier. Each part comes from a state of its own.
+    /// Searches for the persistent sessions of a client identifier. Each page is read from a separate
+    /// snapshot.
     pub(crate) async fn find_kept_sessions(
         &self,
         caller: &Caller,
@@ -136,8 +139,9 @@ impl Operations {
         off_the_workers(move || states.search(&SoughtSessions { tenant, ..sought }, now)).await
     }
 
-    /// Ends a kept session, and discards what waits for its client. One that is in use stays, unless `disconnects`. Answers with what
-    /// it was; with `dry_run` nothing changes.
+    /// Ends a persistent session, discards its queued messages, and returns its last state.
+    ///
+    /// Fails if the client is connected, unless `disconnects` is set. With `dry_run`, nothing changes.
     pub(crate) async fn purge_session(
         &self,
         caller: &Caller,
@@ -160,7 +164,7 @@ impl Operations {
         self.audit_purge(permit, &named, &session).await?;
         let number = session.kept.number;
         self.discard(&Discard::Session { client: named.client(), number, disconnects }).await?;
-        // Whoever hears that nothing happened would try again.
+        // Report an unknown outcome: a caller that is told that nothing happened would retry.
         let unknown = |error| {
             let text = format!("the session may have ended, but: {error}");
             Error::Consensus(revoq_consensus::Error::Unknown(text))
@@ -203,7 +207,8 @@ impl Operations {
         self.audit(permit, "session.purge", subject, detail).await
     }
 
-    /// The state of messages, for somebody who may see it. `without` says what to do in a cluster whose messages are in no log.
+    /// Reads both logs for an authorized caller. `without` is the error text for a cluster that has no
+    /// message log.
     pub(super) async fn read_messages(&self, permit: Permit<'_>, without: &str) -> Result<States, Error> {
         let credentials = self.read(permit).await?;
         if query::messages_founder(&credentials)?.is_none() {
@@ -211,16 +216,16 @@ impl Operations {
         }
         let group = self.plane.messages.serving()?;
         group.read_barrier().await?;
-        // The state of one that has stopped by itself may be wrong.
+        // A group that has stopped on a fault may have incorrect state.
         group.fault().map_or(Ok(()), Err)?;
         Ok(States { credentials, messages: group.reader()? })
     }
 
-    /// Has the log of messages discard something, as an entry of its own. When this returns it is applied at the leader.
+    /// Proposes a discard as a separate entry of the message log. Returns once the leader has applied it.
     pub(super) async fn discard(&self, what: &Discard<'_>) -> Result<(), Error> {
         let mut commands = Vec::new();
         Command::Discard(what.clone()).encode(&mut commands);
-        // The leader's own commands have higher numbers: it does not take the answer to this one for one of theirs.
+        // The leader's own commands have higher numbers, so it cannot mistake this result for one of theirs.
         let batches = vec![Batch { from: None, first: 0, commands: &commands }];
         let entry = Entry { time: self.plane.clock.stamp().0, limits: NO_LIMITS, batches }.encode();
         self.plane.messages.serving()?.propose(entry).await?;
@@ -269,7 +274,7 @@ impl States {
         Ok(found)
     }
 
-    /// So many messages and bytes may still be counted.
+    /// Describes a client's session. `messages` and `bytes` are the remaining budget for counting backlogs.
     fn describe(
         &self,
         client: &Client<'_>,
@@ -305,19 +310,19 @@ impl States {
         Ok((number, node.map_or_else(|| format!("node {number}"), |node| node.name.to_string())))
     }
 
-    /// Up to here a search for retained messages has seen everything.
+    /// The log position up to which a search for retained messages in this state is complete.
     pub(super) fn until(&self) -> Position {
         Position::end_of(self.messages.applied())
     }
 }
 
-/// Leaves those that a person may want to read.
+/// Truncates the subscriptions to the listing limits.
 fn shorten(subscriptions: &mut Vec<Subscribed>) {
     subscriptions.truncate(SUBSCRIPTIONS_SHOWN);
     pages::cut(subscriptions, FILTER_BYTES_SHOWN, |subscribed| subscribed.filter.len());
 }
 
-/// What keeps the client of a session out, and its state.
+/// Returns the tenant, device, authority or credential that blocks the session's client, and its state.
 fn keeps_out(
     state: &dyn Reader,
     client: &Client<'_>,
@@ -335,7 +340,7 @@ fn keeps_out(
         }
     }
     for fingerprint in &kept.fingerprints {
-        // For one that was revoked the device has another, or the session would have ended.
+        // Revoked credentials are ignored: the device has a replacement, or the session would have ended.
         if let Some(what) = suspended(state, &Fingerprint(fingerprint.0))? {
             return Ok(Some((what, State::Suspended)));
         }
@@ -343,7 +348,7 @@ fn keeps_out(
     Ok(None)
 }
 
-/// A credential, or its authority, if that is suspended.
+/// Names the credential, or its authority, if either is suspended.
 fn suspended(state: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<String>, ReadError> {
     let (what, own) = if let Some(certificate) = query::certificate_by_fingerprint(state, fingerprint)? {
         let seen = seen::certificate(state, &mut query::Admissions::new(state)?, certificate)?;

@@ -1,7 +1,8 @@
 //! Keeping an operation on an external authority from missing certificates below it.
 //!
-//! With [`Feature::DurableRevocation`], denying an authority needs no preparation. Until then an older broker node may know only
-//! a certificate's nearest authority, so the others deny it through links, and their number is limited.
+//! With [`Feature::DurableRevocation`], denying an authority needs no preparation. Until then an older broker
+//! node may know only a certificate's nearest authority, so the others deny it through links, and their
+//! number is limited.
 
 use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
 use revoq_credentials::plan::{self, Link};
@@ -17,8 +18,8 @@ use crate::upkeep::Linked;
 const PAGES_PER_REQUEST: usize = 50;
 
 impl Operations {
-    /// Before an authority is trusted or changes its state: the links that older broker nodes still need. Fails, with nothing
-    /// changed, if those nodes could not be told about every certificate.
+    /// Returns the links that older broker nodes still need, before an authority is trusted or changes state.
+    /// Fails without changing anything if those nodes could not be told about every certificate.
     pub(super) async fn needed_links(
         &self,
         permit: Permit<'_>,
@@ -53,8 +54,8 @@ impl Operations {
         Ok(links)
     }
 
-    /// After an authority changed its state: writes the links that older broker nodes need. A certificate that is linked to a
-    /// denied authority is denied with that command.
+    /// Writes the links that older broker nodes need, after an authority has changed state. Linking a
+    /// certificate to a denied authority denies it in the same command.
     pub(super) async fn link_for_older_nodes(
         &self,
         permit: Permit<'_>,
@@ -81,7 +82,7 @@ impl Operations {
         self.plane.link(&permit.caller().to_string(), authority, pages_max).await
     }
 
-    /// Before certificates are selected by their authority and time of issue: completes the index that the selector reads.
+    /// Completes the index that is read to select certificates by authority and time of issue.
     pub(super) async fn complete_index(
         &self,
         permit: Permit<'_>,
@@ -97,7 +98,8 @@ impl Operations {
         if !self.is_upgraded(permit).await? {
             return Ok(());
         }
-        // The leader is doing the same in the background, so a dry run changes nothing that would not change anyway.
+        // The leader is doing the same in the background, so a dry run changes nothing that would not change
+        // anyway.
         self.plane.migrate().await?;
         loop {
             let Some(next) = query::next_to_link(&self.read(permit).await?, Some(&authority.tenant))? else {
@@ -107,8 +109,8 @@ impl Operations {
         }
     }
 
-    /// Before a denial by authority. A cluster that an earlier release restored may have certificates without their contents,
-    /// and only the migration finds them.
+    /// Runs the migration, if needed, before a denial by authority. A cluster that an earlier release
+    /// restored may have certificates without their contents, and only the migration finds them.
     pub(super) async fn find_incomplete(
         &self,
         permit: Permit<'_>,
@@ -122,8 +124,8 @@ impl Operations {
         if dry_run { Ok(()) } else { self.plane.migrate().await }
     }
 
-    /// Links a certificate that was just registered: an authority may have been trusted at the same time, and those of other
-    /// tenants note the overlap.
+    /// Links a certificate that was just registered. An authority may have been trusted concurrently, and
+    /// authorities of other tenants record the overlap.
     pub(super) async fn link_certificate(&self, permit: Permit<'_>, id: CertificateId) -> Result<(), Error> {
         let reader = self.read(permit).await?;
         let links = off_the_workers(move || Ok(plan::missing_links(&reader, &id)?)).await?;

@@ -1,4 +1,4 @@
-//! What clients publish, and what administrators publish themselves.
+//! Following and publishing messages as an administrator.
 
 use std::sync::Arc;
 
@@ -13,13 +13,14 @@ use crate::counts::Limit;
 use crate::error::Error;
 use crate::topics::{FOLLOWERS_MAX, Followed, FollowedOf, NewMessage, Update};
 
-/// Of a payload: one order to a broker node has it whole.
+/// The maximum payload size. The payload must fit in a single request to a broker node.
 const PAYLOAD_BYTES_MAX: usize = 256 * 1024;
-/// How the topics begin under which only broker nodes publish.
+/// The topic prefix under which only broker nodes may publish.
 const RESERVED: &str = "$SYS/";
 
 impl Operations {
-    /// What clients publish from now on. It ends with the caller's rights, and when the setting refuses it.
+    /// Streams the messages that clients publish from now on. The stream ends when the caller loses access or
+    /// `message_access` no longer allows it.
     pub(crate) async fn follow(
         &self,
         caller: &Caller,
@@ -44,7 +45,7 @@ impl Operations {
         Ok(self.plane.follow(&followed, (tap, tapped), check))
     }
 
-    /// Publishes as a client of the tenant would. Whether somebody subscribes to it.
+    /// Publishes a message as a client of the tenant would. Returns whether it has subscribers.
     pub(crate) async fn publish(&self, caller: &Caller, message: NewMessage) -> Result<bool, Status> {
         let NewMessage { tenant, topic, payload, qos, .. } = &message;
         let permit = self.access.permit(caller, Action::Publish, Reach::Tenant(tenant))?;
@@ -78,7 +79,7 @@ fn check_allowed(reader: &dyn Reader) -> Result<(), Error> {
     }
 }
 
-/// What the audit log says of it.
+/// Validates a follow request, and returns the subject and detail of its audit entry.
 fn subject(reader: &dyn Reader, Followed { tenant, of }: &Followed) -> Result<(String, String), Error> {
     match of {
         FollowedOf::Device(name) => {

@@ -1,8 +1,8 @@
-//! What an administrator can do: one layer under every way to ask for it, of which gRPC is one.
+//! Administrative operations, shared by gRPC and every other transport.
 //!
-//! Operations take and give types of the domain. The permission check, the limits and the audit are in here: whoever calls
-//! an operation decides nothing. Reads are linearizable unless they say otherwise, and lists name the revision that they
-//! are at.
+//! Operations take and return domain types. They enforce permissions and limits and write the audit log, so
+//! transports make no decisions. Reads are linearizable unless documented otherwise, and lists include the
+//! revision at which they were read.
 
 mod administrators;
 mod audit;
@@ -83,10 +83,10 @@ pub(crate) use topic_maps::ChangedTopicMap;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const YEAR_MS: u64 = 365 * DAY_MS;
-/// The longest validity that can be asked for.
+/// The maximum lifetime that can be requested.
 const TTL_MAX_MS: u64 = 100 * YEAR_MS;
 
-/// All operations; clones share what they work with.
+/// The entry point for all operations. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct Operations {
     pub(crate) plane: Arc<Plane>,
@@ -94,11 +94,11 @@ pub(crate) struct Operations {
     signer: FileSigner,
     pub(crate) key_encryption_key: Arc<KeyEncryptionKey>,
     metrics: Arc<Metrics>,
-    /// The request that they serve, where it may come again.
+    /// Identifies the current request, if it has an idempotency key.
     once: Option<Once>,
 }
 
-/// Everything of a kind.
+/// A complete list, and the revision at which it was read.
 pub(crate) struct Listed<T> {
     pub(crate) items: Vec<T>,
     pub(crate) revision: Revision,
@@ -119,13 +119,14 @@ impl Operations {
         self.plane.clock.now()
     }
 
-    /// Proposes a change in the caller's name. What the caller asks for itself is [fulfilled](Operations::fulfil).
+    /// Proposes a change on behalf of the caller. The main change of an idempotent request uses
+    /// [`fulfil`](Operations::fulfil) instead.
     pub(crate) async fn change(&self, permit: Permit<'_>, operation: Operation) -> Result<Outcome, Error> {
         Box::pin(self.propose(permit, operation, None)).await.map(|(_, outcome)| outcome)
     }
 
-    /// Proposes a command, and returns the revision at which it was applied with its outcome. Callers box the future,
-    /// which would otherwise nest too deeply for the compiler.
+    /// Proposes a command, and returns the revision at which it was applied with its outcome. Callers box the
+    /// future, which would otherwise nest too deeply for the compiler.
     async fn propose(
         &self,
         permit: Permit<'_>,
@@ -133,7 +134,8 @@ impl Operations {
         once: Option<Once>,
     ) -> Result<(Revision, Outcome), Error> {
         if permit.caller().bound_to().is_some() {
-            // The caller was authenticated against this replica's state, which may not have its tenant's suspension yet.
+            // The caller was authenticated against this replica's state, which may not have its tenant's
+            // suspension yet.
             self.read(permit).await?;
         }
         let (revision, done) = self.plane.propose_once(&permit.caller().to_string(), operation, once).await?;
@@ -148,8 +150,8 @@ impl Operations {
         }
     }
 
-    /// Records something in the audit log that does not change the state of credentials, and so has no command of its own. Call
-    /// this first: what cannot be audited is not done.
+    /// Audits an action that does not change the credential state, and so has no command of its own. Call
+    /// this first, so that an action that cannot be audited is not performed.
     async fn audit(
         &self,
         permit: Permit<'_>,
@@ -161,7 +163,7 @@ impl Operations {
         self.change(permit, Operation::RecordRefusal { action, subject, code, detail }).await.map(|_| ())
     }
 
-    /// What a change would do now, and changes nothing: the same code, its writes dropped.
+    /// Performs a dry run of a change: runs the same code, but discards the writes.
     pub(crate) fn rehearse(
         &self,
         reader: &StateReader,
@@ -172,14 +174,14 @@ impl Operations {
         Ok(revoq_credentials::apply(reader, Revision(reader.applied() + 1), &command)?)
     }
 
-    /// The state, for somebody who may see it.
+    /// Performs a linearizable read for an authorized caller.
     pub(crate) async fn read(&self, permit: Permit<'_>) -> Result<StateReader, Error> {
         let reader = self.plane.read().await?;
         check_tenant_active(&reader, permit.caller())?;
         Ok(reader)
     }
 
-    /// The cluster authority, out of the replicated row.
+    /// Loads the cluster authority from its replicated row.
     pub(crate) fn cluster_authority(&self, reader: &StateReader) -> Result<ClusterAuthority, Error> {
         let cluster = revoq_credentials::query::cluster(reader)?.ok_or_else(|| {
             Error::Unavailable("this replica has not caught up with the cluster yet".to_owned())
@@ -188,7 +190,7 @@ impl Operations {
     }
 }
 
-/// A validity in ms; 0 is `default`.
+/// Validates a lifetime in milliseconds. 0 selects `default`.
 fn ttl(ms: u64, default: u64, most: u64) -> Result<u64, Error> {
     match ms {
         0 => Ok(default),
@@ -200,7 +202,7 @@ fn ttl(ms: u64, default: u64, most: u64) -> Result<u64, Error> {
     }
 }
 
-/// A subject common name: short enough for X.520, and printable.
+/// Checks that a subject common name is within the X.520 length limit and has no control characters.
 fn common_name(text: &str) -> Result<&str, Error> {
     let length = text.chars().count();
     if length > crate::signer::SUBJECT_CHARACTERS_MAX || text.chars().any(char::is_control) {
@@ -213,7 +215,7 @@ fn common_name(text: &str) -> Result<&str, Error> {
     Ok(text)
 }
 
-/// Refuses a tenant that does not exist: an empty list would say something else.
+/// Fails if the tenant does not exist, because an empty list would be misleading.
 fn found_tenant(reader: &dyn Reader, tenant: &TenantName) -> Result<(), Error> {
     match revoq_credentials::query::tenant(reader, tenant)? {
         Some(_) => Ok(()),

@@ -1,4 +1,4 @@
-//! Where clients are: broker nodes out of service, and sessions spread anew.
+//! Draining broker nodes and rebalancing sessions.
 
 use revoq_credentials::{NodeId, NodeName, Operation, Revision, query};
 
@@ -7,28 +7,28 @@ use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::sessions::{SessionCount, SessionFilter};
 
-/// How sessions are to be spread.
+/// A rebalancing plan.
 pub(crate) struct Shares {
-    /// How many a node may have.
+    /// The maximum number of sessions per node.
     pub(crate) share: u64,
     pub(crate) nodes: Vec<NodeShare>,
 }
 
-/// What a broker node has of them.
+/// One broker node's part of the plan.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NodeShare {
     pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) sessions: u64,
-    /// How many of them are to go elsewhere.
+    /// The number of sessions to move to other nodes.
     pub(crate) surplus: u64,
-    /// All go elsewhere as it is.
+    /// Whether the node is drained, so that all its sessions move anyway.
     pub(crate) is_drained: bool,
 }
 
 impl Operations {
-    /// The broker nodes of a name take nobody new, and send their clients away within this time. `node` is the name, or the
-    /// number of one of them.
+    /// Drains the broker nodes with a given name: they accept no new clients, and disconnect their clients
+    /// within `duration_ms`. `node` is the name, or the id of one of these nodes.
     pub(crate) async fn drain_node(
         &self,
         caller: &Caller,
@@ -39,7 +39,7 @@ impl Operations {
         self.set_drain(permit, node, Some(duration_ms)).await
     }
 
-    /// They serve again.
+    /// Returns drained broker nodes to service.
     pub(crate) async fn undrain_node(
         &self,
         caller: &Caller,
@@ -64,7 +64,7 @@ impl Operations {
         Ok((name, self.change(permit, operation).await?.revision))
     }
 
-    /// Has each broker node send away, within this time, what it has beyond an equal share of all sessions.
+    /// Makes each broker node disconnect the sessions that exceed an equal share, within `duration_ms`.
     pub(crate) async fn rebalance(
         &self,
         caller: &Caller,
@@ -90,11 +90,11 @@ impl Operations {
 }
 
 impl Shares {
-    /// Sessions of drained nodes will be on the others, so they count; those nodes have no share.
+    /// Drained nodes get no share, but their sessions count, because they will move to the other nodes.
     fn of(counts: Vec<SessionCount>, is_drained: impl Fn(&str) -> bool) -> Shares {
         let serving = counts.iter().filter(|count| !is_drained(&count.node_name)).count() as u64;
         let sessions: u64 = counts.iter().map(|count| count.live).sum();
-        // Rounded up: with one session more than nodes, nobody moves for the sake of that one.
+        // Rounded up, so that the remainder of the division does not make any session move.
         let share = sessions.div_ceil(serving.max(1));
         let node = |SessionCount { node, node_name: name, live: sessions, .. }| {
             let is_drained = is_drained(&name);
@@ -109,7 +109,7 @@ impl Shares {
 mod tests {
     use super::*;
 
-    /// The share and each node's surplus. Nodes whose number of sessions is negative are drained.
+    /// Returns the share and each node's surplus. A negative session count marks a drained node.
     fn shares(sessions: &[i64]) -> (u64, Vec<u64>) {
         let count = |(node, sessions): (u64, &i64)| SessionCount {
             node: NodeId(node),
@@ -132,7 +132,7 @@ mod tests {
             (&[70], 70, &[0]),
             (&[0, 0], 0, &[0, 0]),
             (&[], 0, &[]),
-            // Those of the drained node come to the others.
+            // The sessions of the drained node move to the others.
             (&[90, 30, -60], 90, &[0, 0, 0]),
             (&[120, 0, -60], 90, &[30, 0, 0]),
             (&[-60], 60, &[0]),

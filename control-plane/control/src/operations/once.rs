@@ -1,4 +1,4 @@
-//! Requests that come again because their answer was lost: what they ask for is done once.
+//! Idempotency: a request that is retried after a lost response takes effect only once.
 
 use revoq_credentials::{Once, Operation, Outcome, query};
 
@@ -7,9 +7,10 @@ use crate::access::{Caller, Permit};
 use crate::error::Error;
 
 impl Operations {
-    /// For one request, of which the caller says by a key whether it is the same as another. `request` is all that it says.
+    /// Returns the operations for one request with the idempotency key `key`. `request` is its entire
+    /// content.
     pub(crate) fn once(&self, caller: &Caller, key: &str, request: &[u8]) -> Operations {
-        // There may be a password in it: nobody is to guess that from the log.
+        // The request may contain a password, so a keyed hash prevents guessing it from the log.
         let hash = |purpose: &[u8], message: &[u8]| self.key_encryption_key.keyed_hash(purpose, message);
         // No caller's name has a space.
         let key = hash(b"revoq: keys of requests", format!("{caller} {key}").as_bytes());
@@ -17,21 +18,21 @@ impl Operations {
         Operations { once: Some(once), ..self.clone() }
     }
 
-    /// For a change of its own, beside what the request asks for.
+    /// Drops the idempotency key, for a change that is separate from the requested one.
     pub(super) fn apart(&self) -> Operations {
         Operations { once: None, ..self.clone() }
     }
 
-    /// What the request came to, if it was carried out before.
+    /// Returns the outcome of the request, if it has already been executed.
     pub(crate) async fn before(&self) -> Result<Option<Outcome>, Error> {
         let Some(once) = &self.once else { return Ok(None) };
         Ok(query::answered(&self.plane.read().await?, once, self.plane.clock.stamp())?)
     }
 
-    /// Proposes what the request asks for.
+    /// Proposes the requested change under the idempotency key, if there is one.
     ///
     /// # Errors
-    /// [`Error::Repeated`], where that was done before, be it a moment ago at another replica.
+    /// [`Error::Repeated`] if the request has already been executed, even concurrently at another replica.
     pub(super) async fn fulfil(&self, permit: Permit<'_>, operation: Operation) -> Result<Outcome, Error> {
         let (revision, outcome) = Box::pin(self.propose(permit, operation, self.once)).await?;
         if outcome.revision != revision { Err(Error::Repeated(outcome)) } else { Ok(outcome) }

@@ -1,4 +1,4 @@
-//! Certificates of one tenant below an authority of another: who may create that, and who is told about it.
+//! Permissions and warnings for overlaps: certificates of one tenant below an authority of another.
 
 use revoq_credentials::plan::{self, Overlap};
 use revoq_credentials::{Authority, Role, query};
@@ -20,8 +20,8 @@ pub(super) fn forbidden(what: &str) -> Error {
     ))
 }
 
-/// The warnings for a denial of an external authority. Only a caller that may see every tenant learns who is affected,
-/// even if it named a tenant: it has to, to name the authority.
+/// Returns the warnings for a denial of an external authority. Only a cluster-wide caller learns which
+/// tenants are affected. That holds even if it named a tenant, which it must do to identify the authority.
 pub(super) fn warnings(
     reader: &dyn Reader,
     permit: Permit<'_>,

@@ -1,4 +1,4 @@
-//! Parts of lists, bounded in rows and in bytes.
+//! Pagination, with limits on rows and bytes.
 
 use revoq_credentials::query::{Page, PageToken};
 use revoq_credentials::{AuditEntry, Certificate, Device, Password, Revision, Token};
@@ -6,35 +6,35 @@ use revoq_rows::ReadError;
 
 use super::Seen;
 
-/// Rows where the caller does not say.
+/// The default page size.
 const ROWS: usize = 100;
-/// Rows at most.
+/// The maximum page size.
 const ROWS_MAX: usize = 1_000;
-/// Bytes of a part: a message has room for them, and for what stands around them.
+/// The maximum size of a page. Leaves room in a gRPC message for the other fields.
 pub(crate) const BYTES_MAX: usize = 3 * 1_024 * 1_024;
-/// What an item takes beside its long texts.
+/// The allowance for an item's size, excluding its long fields.
 const ITEM_BYTES: usize = 512;
 
-/// Which part of a list is wanted.
+/// A request for a page.
 #[derive(Default)]
 pub(crate) struct Part {
-    /// 0: as many as is usual.
+    /// 0 selects the default page size.
     pub(crate) rows: u32,
-    /// Where it begins; `None`: at the beginning.
+    /// The start of the page; `None` for the first page.
     pub(crate) token: Option<PageToken>,
 }
 
-/// A part of a list.
+/// A page of a list.
 pub(crate) struct PartOf<T> {
     pub(crate) items: Vec<T>,
-    /// Where the next part begins; `None`: this was the last.
+    /// The start of the next page; `None` on the last page.
     pub(crate) next: Option<PageToken>,
     pub(crate) revision: Revision,
 }
 
 /// An item of a list.
 pub(super) trait Item {
-    /// What it takes at most on the wire.
+    /// An upper bound on the encoded size.
     fn bytes(&self) -> usize;
 }
 
@@ -80,7 +80,7 @@ impl<T: Item> Item for Seen<T> {
     }
 }
 
-/// How many rows a part has.
+/// Applies the default and the maximum to a requested page size.
 pub(super) fn rows(asked: u32) -> usize {
     match usize::try_from(asked) {
         Ok(0) => ROWS,
@@ -89,7 +89,7 @@ pub(super) fn rows(asked: u32) -> usize {
     }
 }
 
-/// A page that is not too large. One that is, is read again with half the rows.
+/// Reads a page, halving the number of rows until it fits in [`BYTES_MAX`].
 pub(super) fn fit<T: Item>(
     asked: u32,
     read: impl Fn(usize) -> Result<Page<T>, ReadError>,
@@ -104,7 +104,7 @@ pub(super) fn fit<T: Item>(
     }
 }
 
-/// Leaves as many of the first as fit into so many bytes.
+/// Truncates `items` to the longest prefix that fits in `bytes_max`.
 pub(crate) fn cut<T>(items: &mut Vec<T>, bytes_max: usize, bytes_of: impl Fn(&T) -> usize) {
     let mut bytes = 0;
     let fit = items.iter().take_while(|item| {
@@ -115,7 +115,7 @@ pub(crate) fn cut<T>(items: &mut Vec<T>, bytes_max: usize, bytes_of: impl Fn(&T)
     items.truncate(fit);
 }
 
-/// Makes those items smaller that a message has no room for any more.
+/// Calls `shorten` on the items beyond the first [`BYTES_MAX`] bytes.
 pub(super) fn shorten<T: Item>(items: &mut [T], shorten: impl Fn(&mut T)) {
     let mut bytes = 0;
     for item in items {

@@ -1,4 +1,4 @@
-//! Passwords of devices.
+//! Device passwords.
 
 use aws_lc_rs::rand;
 use revoq_credentials::limits::SALT_BYTES_DEFAULT;
@@ -13,7 +13,7 @@ use crate::access::{Action, Caller, Reach};
 use crate::blocking::off_the_workers;
 use crate::error::Error;
 
-/// What is kept of a password that a caller gives in clear. Without one a password is made, and comes along.
+/// Derives a verifier from a plaintext password. If none is given, generates a password and returns it too.
 pub(crate) async fn new_verifier(
     given: Option<String>,
     iterations: u32,
@@ -27,7 +27,7 @@ pub(crate) async fn new_verifier(
 }
 
 impl Operations {
-    /// The password as it is then; `None` where another call has deleted it already.
+    /// Sets a password and returns its record, or `None` if a concurrent call has already deleted it.
     pub(crate) async fn set_password(
         &self,
         caller: &Caller,
@@ -35,7 +35,7 @@ impl Operations {
     ) -> Result<(Option<Password>, Revision), Error> {
         let permit = self.access.permit(caller, Action::SetPassword, Reach::Tenant(&new.tenant))?;
         let new = NewPassword { as_token: self.as_token(&new.username), ..new };
-        // Here and not only where the command is carried out: of that the audit log has the username.
+        // Checked here as well as in `apply`, whose refusal would put the username in the audit log.
         if let Some(fingerprint) = &new.as_token
             && query::token(&self.read(permit).await?, fingerprint)?.is_some()
         {

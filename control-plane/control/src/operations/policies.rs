@@ -1,4 +1,4 @@
-//! Policies of tenants, and which clients they are for.
+//! Policies and their attachments.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,24 @@ use super::{Listed, Operations, found_tenant, warnings};
 use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 
-/// Of each policy, a list names so many of those that it is for.
+/// The maximum number of attachments listed per policy.
 const CLIENTS_LISTED: usize = 10;
 
 /// A committed change of a tenant's policies.
 pub(crate) struct PolicyChange {
     pub(crate) revision: Revision,
-    /// About the tenant's policies as they are now.
+    /// Warnings about the tenant's policies after the change.
     pub(crate) warnings: Vec<String>,
 }
 
 /// A policy in a list.
 pub(crate) struct ListedPolicy {
     pub(crate) name: PolicyName,
-    /// Its statements. Empty where the message has no room for them any more.
+    /// The statements. Empty if they do not fit in the response.
     pub(crate) text: String,
-    /// The first of those that it is for, ...
+    /// The first [`CLIENTS_LISTED`] attachments.
     pub(crate) clients: Vec<Attachment>,
-    /// ... and how many there are.
+    /// The total number of attachments.
     pub(crate) clients_count: usize,
 }
 
@@ -38,7 +38,7 @@ impl Item for ListedPolicy {
 }
 
 impl Operations {
-    /// Adds a policy, or puts it in the place of the one of that name, and perhaps says that it is for some clients too.
+    /// Creates or replaces a policy, and optionally attaches it.
     pub(crate) async fn apply_policy(
         &self,
         caller: &Caller,
@@ -75,7 +75,7 @@ impl Operations {
         Ok(Listed { items, revision: Revision(reader.applied()) })
     }
 
-    /// With all that it is for.
+    /// Returns a policy with all its attachments.
     pub(crate) async fn show_policy(
         &self,
         caller: &Caller,
@@ -91,7 +91,7 @@ impl Operations {
         Ok((policy, clients, Revision(reader.applied())))
     }
 
-    /// Says that a policy is for some clients, or, not `attached`, that it is not any more.
+    /// Attaches a policy to clients, or detaches it if `attached` is `false`.
     pub(crate) async fn attach_policy(
         &self,
         caller: &Caller,

@@ -1,4 +1,4 @@
-//! Suspending the certificates that a denial may be meant for and cannot select; see [`plan::precautions`].
+//! Suspends the certificates that a denial may apply to but cannot select; see [`plan::precautions`].
 
 use futures_util::future::try_join_all;
 use revoq_credentials::{Certificate, Operation, Refusal, Selector, Transition, plan};
@@ -8,15 +8,16 @@ use super::warnings::some_of;
 use crate::access::Permit;
 use crate::error::Error;
 
-/// Suspensions that share a commit.
+/// The number of suspensions proposed concurrently, so that they share a commit.
 const AT_ONCE: usize = 64;
 
-/// Why such a certificate is suspended, and what to do.
+/// Explains a precautionary suspension and how to resolve it.
 pub(super) const REMEDY: &str = "restored from an audit entry that does not name its issuer, so it may be affected and is \
                                  suspended: register it again, then reactivate or revoke it";
 
 impl Operations {
-    /// Suspends them, unless this is a dry run, and returns the warning that names their devices.
+    /// Suspends the possibly affected certificates, unless this is a dry run, and returns a warning that
+    /// names their devices.
     pub(super) async fn precautions_warning(
         &self,
         permit: Permit<'_>,
@@ -41,7 +42,7 @@ impl Operations {
             .then(|| format!("a certificate of each of the devices {devices} was {REMEDY}")))
     }
 
-    /// Suspends them, and returns them.
+    /// Suspends and returns the certificates that `operation` may affect.
     pub(super) async fn take_precautions(
         &self,
         permit: Permit<'_>,

@@ -1,7 +1,7 @@
 //! State changes that repeat an earlier one.
 //!
-//! The caller may have lost the first response. A fence covers every earlier revision, so the current revision lets it
-//! wait for that change.
+//! The caller may have lost the first response. A fence covers every earlier revision, so the current
+//! revision lets it wait for that change.
 
 use revoq_credentials::{Refusal, Revision, State, Transition};
 
@@ -11,7 +11,8 @@ use crate::access::Permit;
 use crate::error::Error;
 
 impl Operations {
-    /// Passes on the result of a transition, with the current revision if the transition was refused as a repeat.
+    /// Passes on the result of a transition, with the current revision if the transition was refused as a
+    /// repeat.
     pub(super) async fn or_repeat(
         &self,
         permit: Permit<'_>,
@@ -28,7 +29,8 @@ impl Operations {
         }
     }
 
-    /// Most deletions leave no record, so a repeat cannot be told from a wrong name. It remains an error, with the current revision.
+    /// Adds the current revision to the error for deleting something that does not exist. Most deletions
+    /// leave no record, so a repeat is indistinguishable from a wrong name and remains an error.
     pub(super) async fn or_nothing_to_delete(
         &self,
         permit: Permit<'_>,

@@ -1,4 +1,4 @@
-//! Which replicas the cluster is to have.
+//! Changing the set of replicas.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Operations {
-    /// Removes the replicas that are not named, and accepts named ones that have the replicas' secret. When this returns, the
-    /// removed replicas can be stopped and their data deleted.
+    /// Removes the replicas that are not named, and accepts named ones that have the replicas' secret. When
+    /// this returns, the removed replicas can be stopped and their data deleted.
     pub(crate) async fn resize(&self, caller: &Caller, replicas: Vec<Seat>) -> Result<Revision, Error> {
         let permit = self.access.permit(caller, Action::Resize, Reach::Cluster)?;
         let mut rows = query::nodes(&self.plane.stale_read()?)?;

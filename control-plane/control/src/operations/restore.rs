@@ -22,7 +22,8 @@ pub(crate) struct MessageRecovery {
 }
 
 impl Operations {
-    /// Makes this replica exit, and restart as the only member of both groups. Returns its name and its last revision.
+    /// Makes this replica exit, and restart as the only member of both groups. Returns its name and its last
+    /// revision.
     pub(crate) async fn restore(&self, caller: &Caller) -> Result<(String, Revision), Error> {
         self.access.permit(caller, Action::Restore, Reach::Cluster)?;
         if matches!(timeout(QUORUM_TIMEOUT, self.plane.read()).await, Ok(Ok(_))) {
@@ -48,7 +49,8 @@ impl Operations {
 
     /// Restarts the message log from its most complete copy.
     ///
-    /// Every remaining replica takes part in the choice, so none can return later with a longer log or form a second quorum.
+    /// Every remaining replica takes part in the choice, so none can return later with a longer log or form a
+    /// second quorum.
     pub(crate) async fn recover_messages(
         &self,
         caller: &Caller,

@@ -1,4 +1,4 @@
-//! Retained messages in the log of messages.
+//! Retained messages in the message log.
 
 use bytes::Bytes;
 use revoq_credentials::{MessageAccess, TenantName, query};
@@ -13,28 +13,28 @@ use crate::error::Error;
 
 /// The maximum number of messages per read. The query also limits their bytes.
 const AT_ONCE: usize = 64;
-/// Reads for one answer, so that a filter that matches little gives an answer too.
+/// The maximum number of reads per response, so that a filter with few matches still returns promptly.
 const READS: usize = 256;
 /// A page ends with the message that brings it to this size.
 const PAGE_BYTES: usize = 2 * 1024 * 1024;
-/// Messages that one call deletes, ...
+/// The maximum number of messages that one call deletes.
 const DELETED_MAX: usize = 10_000;
-/// ... and the bytes of their topics after which it ends.
+/// A deletion stops once its topics total this many bytes.
 const TOPIC_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Topics of one entry of the log, ...
+/// The maximum number of topics per log entry.
 const TOPICS_OF_ENTRY: usize = 1_000;
-/// ... and their bytes, unless a single one has more.
+/// The maximum total size of the topics in a log entry. A single topic may exceed it.
 const BYTES_OF_ENTRY: usize = 256 * 1024;
 
 const NOT_IN_THE_LOG: &str = "this cluster keeps retained messages in the memory of broker nodes, which do not list them: \
     subscribe to a topic at each node to read its message, and publish an empty one there to delete it";
 
-/// Which retained messages are wanted.
+/// A request for a page of retained messages.
 pub(crate) struct RetainedPage {
     pub(crate) tenant: TenantName,
     /// A topic filter.
     pub(crate) filter: String,
-    /// Of topics behind this one; empty: from the first.
+    /// The page starts after this topic. Empty for the first page.
     pub(crate) after: String,
 }
 
@@ -50,10 +50,10 @@ pub(crate) struct RetainedMessage {
     pub(crate) payload: Option<Bytes>,
 }
 
-/// Some retained messages, ordered by topic.
+/// A page of retained messages, ordered by topic.
 pub(crate) struct ListedRetained {
     pub(crate) messages: Vec<RetainedMessage>,
-    /// The next page begins behind this topic; empty: this was the last.
+    /// The next page starts after this topic. Empty on the last page.
     pub(crate) next: String,
 }
 
@@ -61,14 +61,14 @@ pub(crate) struct ListedRetained {
 #[derive(Default)]
 pub(crate) struct DeletedRetained {
     pub(crate) messages: u64,
-    /// Of their payloads.
+    /// The total payload size.
     pub(crate) bytes: u64,
-    /// The next call goes on behind this topic; empty: there are no more.
+    /// The next call continues after this topic. Empty if there are no more messages.
     pub(crate) next: String,
 }
 
 impl Operations {
-    /// A page of at most so many rows; 0 is as many as is usual.
+    /// Lists up to `rows` retained messages. 0 selects the default page size.
     pub(crate) async fn list_retained(
         &self,
         caller: &Caller,
@@ -99,7 +99,8 @@ impl Operations {
         .await
     }
 
-    /// Deletes the first of those that are there, or counts them with `dry_run`. What is published meanwhile stays.
+    /// Deletes one batch of matching retained messages, or only counts them with `dry_run`. Messages
+    /// published concurrently are kept.
     pub(crate) async fn delete_retained(
         &self,
         caller: &Caller,
@@ -138,7 +139,8 @@ impl Operations {
     }
 }
 
-/// Shows retained messages, until `each` has enough. Answers behind which topic there may be more, or with nothing.
+/// Calls `each` for the matching retained messages until it returns `false` or the read limit is reached.
+/// Returns the topic after which to resume, or an empty string at the end.
 fn walk(
     reader: &dyn Reader,
     page: &RetainedPage,
@@ -178,7 +180,7 @@ fn count(reader: &dyn Reader, page: &RetainedPage) -> Result<(DeletedRetained, V
     Ok((DeletedRetained { next, ..deleted }, topics))
 }
 
-/// Topics as entries of the log have room for them.
+/// Splits topics into batches that each fit in a log entry.
 fn entries(topics: &[String]) -> Vec<Vec<&str>> {
     let (mut entries, mut bytes) = (Vec::<Vec<&str>>::new(), 0);
     for topic in topics {

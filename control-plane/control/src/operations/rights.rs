@@ -1,4 +1,4 @@
-//! What may a client do, and which statement of which policy says so? Judged with the code of broker nodes.
+//! Evaluates a client's permissions with the same code as broker nodes, and reports the deciding statement.
 
 use revoq_credentials::limits::CLIENT_ID_BYTES_MAX;
 use revoq_credentials::policy::{Statement, Value};
@@ -12,38 +12,39 @@ use super::{ClientRequest, Details, Operations, found_tenant};
 use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 
-/// A client, as far as somebody names it. The rest is taken from its device.
+/// The client to evaluate. Its other attributes are taken from its device.
 pub(crate) struct Client {
     pub(crate) tenant: TenantName,
-    /// `None`: it shows no credential.
+    /// `None` for an anonymous client.
     pub(crate) device: Option<DeviceName>,
-    /// `None`: the name of its device.
+    /// Defaults to the device name.
     pub(crate) client_id: Option<String>,
 }
 
-/// A statement of a policy that a client has.
+/// A policy statement that applies to a client.
 pub(crate) struct ClientStatement {
     pub(crate) policy: PolicyName,
-    /// Why the client has the policy.
+    /// The attachment through which the policy applies.
     pub(crate) clients: Attachment,
     pub(crate) statement: Statement,
-    /// Its topic filter for this client; `None` where it has none, or where a variable has no value.
+    /// The topic filter resolved for this client. `None` if the statement has no filter or a variable is
+    /// unset.
     pub(crate) filter: Option<String>,
 }
 
 /// Whether a client may do something.
 pub(crate) struct Tested {
     pub(crate) allowed: bool,
-    /// The statement that decided; `None` where none matches.
+    /// The deciding statement; `None` if none matches.
     pub(crate) by: Option<ClientStatement>,
-    /// Its tenant has no policies in force, so that it may do everything.
+    /// Whether the tenant has no policies in force, so that everything is allowed.
     pub(crate) is_open: bool,
     pub(crate) revision: Revision,
 }
 
-/// All that a client is judged by.
+/// All statements that apply to a client.
 pub(crate) struct Explained {
-    /// In the order in which they are looked at.
+    /// In evaluation order.
     pub(crate) statements: Vec<ClientStatement>,
     /// As in [`Tested`].
     pub(crate) is_open: bool,
@@ -60,7 +61,7 @@ impl Operations {
         let permit = self.access.permit(caller, Action::TestPolicies, Reach::Tenant(&client.tenant))?;
         let reader = self.read(permit).await?;
         let Rights { statements, rules, maps, is_open } = rights(&reader, client, self.now())?;
-        // `None`: by the topic maps the client has no such topics.
+        // `None` if the topic maps make the topic unavailable to this client.
         let decision = match request {
             ClientRequest::Connect => Some(rules.connect()),
             ClientRequest::Publish { topic, qos, retain } => {
@@ -94,17 +95,17 @@ impl Operations {
     }
 }
 
-/// What a client is judged by.
+/// The policies and topic maps that apply to a client.
 struct Rights {
-    /// In the order in which they are looked at.
+    /// In evaluation order.
     statements: Vec<ClientStatement>,
     rules: Rules,
     maps: TopicMaps,
-    /// There are no policies: the client may do everything.
+    /// Whether no policies are in force, so that everything is allowed.
     is_open: bool,
 }
 
-/// What a client calls otherwise than others do.
+/// Returns the topic maps resolved for a client.
 pub(super) fn topic_maps(reader: &dyn Reader, client: &Client, now: Millis) -> Result<TopicMaps, Error> {
     Ok(rights(reader, client, now)?.maps)
 }
@@ -140,12 +141,13 @@ fn rights(reader: &dyn Reader, client: &Client, now: Millis) -> Result<Rights, E
     Ok(Rights { statements, rules, maps, is_open: !policies.are_in_force() })
 }
 
-/// Of a variable.
+/// Converts an optional attribute to the value of a policy variable.
 fn value(text: Option<&str>) -> Value<'_> {
     text.map_or(Value::Unset, Value::Known)
 }
 
-/// Of the device, its newest certificate and its first password that let it in.
+/// Takes the client's attributes from its device, its newest usable certificate and its first usable
+/// password.
 fn details(reader: &dyn Reader, client: &Client, now: Millis) -> Result<Details, Error> {
     let (tenant, Some(device)) = (&client.tenant, &client.device) else { return Ok(Details::default()) };
     if query::device(reader, tenant, device)?.is_none() {

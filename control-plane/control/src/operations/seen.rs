@@ -1,13 +1,15 @@
-//! Credentials as brokers see them: in the worse of their own state and that of what stands above them.
+//! The effective state of credentials: the most restrictive of their own and that of their tenant, device and
+//! authorities.
 
 use revoq_credentials::query::Admissions;
 use revoq_credentials::{Certificate, DeviceName, Held, Password, State, TenantName, Token, query};
 use revoq_rows::{ReadError, Reader};
 
-/// A credential, and what denies it from above.
+/// A credential with any denial that it inherits.
 pub(crate) struct Seen<T> {
     pub(crate) item: T,
-    /// Where that is worse than its own state: what it is, such as `device default/pump-7`, and its state.
+    /// The source of the denial, such as `device default/pump-7`, and its state. Set only if that state is
+    /// more restrictive than the credential's own.
     pub(crate) denied_by: Option<(String, State)>,
 }
 
@@ -36,7 +38,7 @@ pub(super) fn token(reader: &dyn Reader, token: Token) -> Result<Seen<Token>, Re
     Ok(Seen { item: token, denied_by })
 }
 
-/// Tenant and device, with their states.
+/// Returns the tenant and the device, each with its state.
 fn of_device(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -50,7 +52,7 @@ fn of_device(
     ])
 }
 
-/// The first of the worst that are denied, where that is worse than the credential itself.
+/// Returns the most restrictive denial, if it is more restrictive than `own`. The first one wins a tie.
 fn worst(own: State, above: Vec<(String, State)>) -> Option<(String, State)> {
     let denied = above.into_iter().rev().filter(|(_, state)| state.is_denied() && *state > own);
     denied.max_by_key(|(_, state)| *state)

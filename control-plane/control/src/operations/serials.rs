@@ -1,8 +1,9 @@
-//! Which certificate a serial number means.
+//! Resolves serial numbers to certificates.
 //!
-//! An issuer's name and a number may name several certificates. An authority that is renewed with a new key keeps its name, `10`
-//! may be ten or sixteen, and the first release stored some names in another way. The replica that is asked looks at the rows
-//! and finds the one that is meant. The command then names it by its id, which every release understands.
+//! An issuer name and a serial number may match several certificates: an authority that is renewed with a new
+//! key keeps its name, `10` may be ten or sixteen, and the first release stored some names differently. The
+//! replica that receives the request finds the intended certificate in its rows. The command then identifies
+//! it by id, which every release understands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,28 +23,28 @@ use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::signer::device;
 
-/// Certificates that a message lists.
+/// The maximum number of certificates listed in an error message.
 const LISTED_MAX: usize = 5;
 
-/// A selector as it was asked for.
+/// A selector as given in a request.
 #[derive(Clone)]
 pub(crate) struct Asked {
     pub(crate) selector: Selector,
-    /// What the digits of a serial number are in hexadecimal, where they may be that.
+    /// The hexadecimal reading of a serial number whose digits are ambiguous.
     pub(crate) in_hexadecimal: Option<Serial>,
-    /// With a serial number, the issuer's certificate, DER: only what its key signed is meant.
+    /// The issuer's certificate as DER. Restricts a serial number to the certificates signed by its key.
     pub(crate) issuer_certificate: Option<Vec<u8>>,
 }
 
-/// What a selector names.
+/// A resolved selector.
 pub(super) struct Named {
     pub(super) selector: Selector,
-    /// Of the two numbers that the digits of a serial number could be, the one that names something.
+    /// The reading of an ambiguous serial number that matched.
     pub(super) serial: Option<Serial>,
 }
 
 impl Operations {
-    /// What a selector names, as far as the caller may see it.
+    /// Resolves a selector within the caller's scope.
     pub(super) async fn named(&self, permit: Permit<'_>, asked: Asked) -> Result<Named, Error> {
         let named = self.search(permit, asked).await?;
         if let Some(tenant) = permit.tenant() {
@@ -60,12 +61,12 @@ impl Operations {
         signer.as_deref().map(device::parse).transpose()?;
         let search = Search { issuer, serial, in_hexadecimal, signer, scope: permit.tenant().cloned() };
         let reader = self.read(permit).await?;
-        // Signatures are verified.
+        // The search verifies signatures, which is CPU-intensive.
         off_the_workers(move || search.find(&reader)).await
     }
 
-    /// The revocation of a serial number that no registered certificate has, if its issuer is an external authority or directly
-    /// below one. `None` for any other selector.
+    /// The revocation of a serial number that no registered certificate has, if its issuer is an external
+    /// authority or directly below one. `None` for any other selector.
     pub(super) async fn unseen_serial(
         &self,
         permit: Permit<'_>,
@@ -88,7 +89,8 @@ impl Operations {
         off_the_workers(move || search.unseen(&reader, reason)).await
     }
 
-    /// As [`Operations::named`], for a change. What is refused here becomes no command, and is in the audit log all the same.
+    /// Like [`Operations::named`], for a change. A refusal here never reaches `apply`, so it is audited
+    /// explicitly.
     pub(super) async fn named_for(
         &self,
         permit: Permit<'_>,
@@ -115,7 +117,8 @@ impl Operations {
     }
 }
 
-/// Rejects a selector that matches anything outside the tenant, with the same error as one that matches nothing.
+/// Rejects a selector that matches anything outside the tenant, with the same error as one that matches
+/// nothing.
 fn expect_within(reader: &dyn Reader, selector: &Selector, own: &TenantName) -> Result<(), Error> {
     let is_within = match selector.tenant() {
         Some(tenant) => tenant == own,
@@ -133,7 +136,7 @@ fn expect_within(reader: &dyn Reader, selector: &Selector, own: &TenantName) -> 
     Err(Error::NotFound { what: "credential of your tenant that matches", value: text(selector) })
 }
 
-/// A selector in words: an issuer by its name, also where it was given as DER.
+/// Formats a selector, showing the issuer's name as text even if it was given as DER.
 pub(super) fn text(selector: &Selector) -> String {
     match selector {
         Selector::Serial { issuer, serial } => {
@@ -150,7 +153,7 @@ fn issuer_name(issuer: &Issuer) -> String {
     }
 }
 
-/// The first of some certificates, each with its device.
+/// Formats up to [`LISTED_MAX`] certificates, each with its device.
 pub(super) fn list<'a>(certificates: impl ExactSizeIterator<Item = &'a Certificate>) -> String {
     let more = certificates.len().saturating_sub(LISTED_MAX);
     let one = |of: &Certificate| format!("certificate {} of device {}/{}", of.id, of.tenant, of.device);
@@ -159,7 +162,7 @@ pub(super) fn list<'a>(certificates: impl ExactSizeIterator<Item = &'a Certifica
     first.join(", ") + &more
 }
 
-/// For the certificate of a serial number.
+/// A search for certificates by serial number.
 struct Search {
     issuer: Issuer,
     serial: Serial,
@@ -169,11 +172,11 @@ struct Search {
     scope: Option<TenantName>,
 }
 
-/// The certificates of one number.
+/// The certificates that match one reading of the serial number.
 struct Found {
     serial: Serial,
     certificates: Vec<Certificate>,
-    /// Whether name and number alone name these and no others, to every release.
+    /// Whether the issuer name and serial number alone select exactly these certificates in every release.
     is_plain: bool,
 }
 
@@ -244,7 +247,7 @@ impl Search {
 
     fn selector(&self, found: &Found) -> Result<Selector, Error> {
         match found.certificates.as_slice() {
-            // By its id also where the name would do: another of that name may be registered at this moment.
+            // Use the id even if the name is unique now: another match may be registered concurrently.
             [one] if self.signer.is_some() || self.scope.is_some() || !found.is_plain => {
                 Ok(Selector::Id(one.id))
             }

@@ -11,15 +11,15 @@ use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::sessions::{FromBrokers, LiveSession, RefusedClient, SessionCount, SessionFilter};
 
-/// Sessions of an answer where the caller does not say, and at most.
+/// The default number of sessions per response.
 const LIMIT: u32 = 100;
 const LIMIT_MAX: u32 = 10_000;
 
-/// Refused clients of each broker node where the caller does not say, and at most.
+/// The default number of refused clients listed per broker node.
 const REFUSALS: u32 = 20;
 const REFUSALS_MAX: u32 = 500;
 
-/// Whose sessions are meant.
+/// Selects sessions.
 pub(crate) enum SessionsOf {
     Everybody,
     Selector(Asked),
@@ -27,7 +27,7 @@ pub(crate) enum SessionsOf {
 }
 
 impl Operations {
-    /// At most `limit`, and how many there are; 0 is as many as is usual.
+    /// Returns up to `limit` sessions and the total count. 0 selects the default limit.
     pub(crate) async fn list_sessions(
         &self,
         caller: &Caller,
@@ -40,8 +40,8 @@ impl Operations {
         Ok(self.plane.list_sessions(filter, limit).await)
     }
 
-    /// The newest first, at most `limit` of each broker node; 0 is as many as is usual. A scoped call sees only
-    /// clients that were identified as devices of its tenant.
+    /// Lists up to `limit` refused clients per broker node, newest first. 0 selects the default limit. A
+    /// scoped call sees only clients that were identified as devices of its tenant.
     pub(crate) async fn list_refusals(
         &self,
         caller: &Caller,
@@ -81,7 +81,7 @@ impl Operations {
         Ok(ended)
     }
 
-    /// What a broker can tell by itself, out of what the caller says.
+    /// Converts the caller's selection to a filter that a broker node can evaluate locally.
     async fn session_filter(&self, permit: Permit<'_>, of: SessionsOf) -> Result<SessionFilter, Error> {
         match (of, self.existing_scope(permit).await?) {
             (SessionsOf::Everybody, None) => Ok(SessionFilter::All),
@@ -108,7 +108,7 @@ impl Operations {
     }
 }
 
-/// Sessions that are named; 0 is as many as is usual.
+/// Applies the default and the maximum to a requested number of sessions.
 pub(super) fn limit(asked: u32) -> u32 {
     if asked == 0 { LIMIT } else { asked.min(LIMIT_MAX) }
 }

@@ -10,7 +10,7 @@ use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 use crate::sessions::{FromBrokers, LiveSession, SessionFilter};
 
-/// Those who are refused from then on, and were not before.
+/// Returns a filter for the sessions that the settings `now` accept and the settings `then` reject.
 fn cut_off(now: &Settings, then: &Settings) -> Option<SessionFilter> {
     let needs_certificate = |settings: &Settings| settings.client_certificate == ClientCertificate::Required;
     let needs_credential =
@@ -37,7 +37,8 @@ fn reworded(error: Error, key: &str, value: Option<&str>) -> Error {
     }
 }
 
-/// Returns the reach and the operation of a change. A call that is limited to a tenant changes that tenant's quota.
+/// Returns the reach and the operation of a change. A call that is limited to a tenant changes that tenant's
+/// quota.
 fn change_of<'a>(
     caller: &'a Caller,
     key: &str,
@@ -85,7 +86,8 @@ impl Operations {
         Ok(Listed { items, revision: Revision(reader.applied()) })
     }
 
-    /// Whom a value of a setting would cut off, at most `limit` of them, and how many there are. Nothing is changed.
+    /// Returns up to `limit` sessions that a new setting value would cut, and their total count. Changes
+    /// nothing.
     pub(crate) async fn rehearse_setting(
         &self,
         caller: &Caller,
@@ -118,8 +120,10 @@ impl Operations {
         }
     }
 
-    /// Without a value: its default. Refused where `before` is given and is not its value any more. With the revision comes what
-    /// the settings leave open now.
+    /// Changes a setting, or resets it to its default if `value` is `None`.
+    ///
+    /// Fails if `before` is given and differs from the current value. Returns the revision, and warnings
+    /// about the resulting settings.
     pub(crate) async fn set_setting(
         &self,
         caller: &Caller,

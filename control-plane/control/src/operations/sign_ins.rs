@@ -1,4 +1,4 @@
-//! Browsers that administrators let into the console.
+//! Console sign-in.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -10,21 +10,22 @@ use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 
-/// The time in which a link has to be opened.
+/// The lifetime of a sign-in link.
 const LINK_MS: u64 = 60_000;
-/// The longest time that a browser is let in for.
+/// The maximum lifetime of a console session.
 const SIGN_IN_MS: u64 = 8 * 3_600_000;
 const SECRET_BYTES: usize = 32;
 
-/// A secret for a browser, given out once.
+/// A secret for a browser, returned only once.
 pub(crate) struct BrowserSecret {
-    /// Its own, and the revision at which replicas know it.
+    /// The secret, followed by the revision at which it was stored.
     pub(crate) text: Zeroizing<String>,
     pub(crate) not_after: Millis,
 }
 
 impl Operations {
-    /// A link that lets one browser in, in the caller's name. Ends with the caller's certificate, and so needs one.
+    /// Creates a single-use link that signs a browser in as the caller. The sign-in is valid only as long as
+    /// the caller's certificate, so API tokens cannot use this.
     pub(crate) async fn offer_sign_in(&self, caller: &Caller) -> Result<BrowserSecret, Error> {
         let permit = self.access.permit(caller, Action::SignIn, Reach::Visible)?;
         let Caller::Administrator { name, .. } = caller else {
@@ -43,7 +44,8 @@ impl Operations {
         Ok(BrowserSecret { text: Zeroizing::new(format!("{}.{revision}", secret.as_str())), not_after })
     }
 
-    /// Lets a browser in that opened a link. `link` is as the replicated state has it: what nobody offered fills no log.
+    /// Exchanges a sign-in link for a cookie. `link` comes from the replicated state, so invalid links cannot
+    /// fill the log.
     pub(crate) async fn redeem_sign_in(
         &self,
         link: &SignIn,
@@ -73,7 +75,7 @@ impl Operations {
     }
 }
 
-/// By which the secret of a browser is found.
+/// Returns the lookup key of a browser's secret.
 pub(crate) fn browser_fingerprint(key: &KeyEncryptionKey, secret: &str) -> Fingerprint {
     Fingerprint(key.keyed_hash(b"revoq: console", secret.as_bytes()))
 }

@@ -25,7 +25,7 @@ impl Operations {
     }
 }
 
-/// Every tenant, by name.
+/// Returns every tenant, sorted by name.
 pub(super) fn all(reader: &dyn Reader) -> Result<Vec<Tenant>, ReadError> {
     let (mut tenants, mut token) = (Vec::new(), None);
     loop {

@@ -1,5 +1,7 @@
-//! Tokens of devices. A replica sees the text of a token when it is made and when it is looked up; what is stored is a hash
-//! that the replicas alone can compute.
+//! Device tokens.
+//!
+//! A replica sees a token's plaintext at creation and on lookup. It stores only a keyed hash, which only
+//! replicas can compute.
 
 use aws_lc_rs::rand;
 use base64::Engine as _;
@@ -15,24 +17,25 @@ use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 
-/// Random bytes of a token that is made here: nobody guesses it, and it is no username.
+/// The number of random bytes in a generated token: enough that it cannot be guessed or collide with a
+/// username.
 const RANDOM_BYTES: usize = 24;
 
 /// A token that was added.
 pub(crate) struct AddedToken {
     pub(crate) token: Token,
-    /// Where it was made here: given out once, and stored nowhere.
+    /// The plaintext of a generated token. Returned once and never stored.
     pub(crate) text: Option<TokenText>,
     pub(crate) revision: Revision,
 }
 
-/// What names a token among the credentials.
+/// Returns the fingerprint that identifies a token among the credentials.
 pub(crate) fn fingerprint(key: &KeyEncryptionKey, text: &str) -> Fingerprint {
     Fingerprint(key.keyed_hash(b"revoq: tokens", text.as_bytes()))
 }
 
 impl Operations {
-    /// Gives a device a token: one that it has already, or a new one.
+    /// Adds the `given` token to a device, or generates one.
     pub(crate) async fn create_token(
         &self,
         caller: &Caller,
@@ -60,7 +63,8 @@ impl Operations {
         Ok(AddedToken { token, text: made, revision: outcome.revision })
     }
 
-    /// A password may have been set under the name in between. Of the two, that one stays.
+    /// Deletes the token if a password was concurrently set for an identical username. The password takes
+    /// precedence.
     async fn withdraw_if_username(
         &self,
         permit: Permit<'_>,
@@ -74,7 +78,7 @@ impl Operations {
         Err(taken)
     }
 
-    /// No token is a username of any tenant: nobody could tell which of them is meant.
+    /// Rejects a token that equals a username in any tenant, because a login with it would be ambiguous.
     async fn expect_no_username(&self, permit: Permit<'_>, text: &TokenText) -> Result<(), Error> {
         let Ok(username) = text.as_str().parse::<Username>() else { return Ok(()) };
         let reader = self.read(permit).await?;
@@ -90,7 +94,7 @@ impl Operations {
         Ok(())
     }
 
-    /// For a username that is to have a password: what a token would be called that is the same.
+    /// Returns the fingerprint that a token equal to `username` would have, to detect a collision.
     pub(super) fn as_token(&self, username: &Username) -> Option<Fingerprint> {
         let are_there = self.plane.is_in_use(revoq_credentials::Feature::Login);
         are_there.then(|| fingerprint(&self.key_encryption_key, username.as_str()))
@@ -127,7 +131,7 @@ fn new_token() -> Result<TokenText, Error> {
     Ok(random_text()?.parse()?)
 }
 
-/// Nobody guesses it.
+/// Generates a random secret, encoded as base64url.
 pub(super) fn random_text() -> Result<String, Error> {
     let mut bytes = [0; RANDOM_BYTES];
     rand::fill(&mut bytes).map_err(|_| Error::Randomness)?;

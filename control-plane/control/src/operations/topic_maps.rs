@@ -1,4 +1,4 @@
-//! Topics that all devices of a tenant call the same.
+//! Topic maps, which map a common topic to a per-device topic.
 
 use revoq_credentials::{Operation, Revision, TenantName, TopicMap, query};
 
@@ -7,16 +7,16 @@ use crate::access::{Action, Caller, Permit, Reach};
 use crate::error::Error;
 use crate::sessions::{SessionCount, SessionFilter};
 
-/// What came of a change.
+/// The result of changing a topic map.
 pub(crate) struct ChangedTopicMap {
-    /// 0 where it was only rehearsed.
+    /// 0 for a dry run.
     pub(crate) revision: Revision,
-    /// Rehearsed: sessions of clients that are away, which would end.
+    /// For a dry run, the offline sessions that would end.
     pub(crate) sessions: Vec<SessionCount>,
 }
 
 impl Operations {
-    /// Says what these topics are for each client, or, with `dry_run`, whose sessions would end by that.
+    /// Sets a topic map. With `dry_run`, only counts the sessions that the change would end.
     pub(crate) async fn set_topic_map(
         &self,
         caller: &Caller,
@@ -28,7 +28,7 @@ impl Operations {
         self.change_topic_map(permit, tenant, map, true, dry_run).await
     }
 
-    /// From now on the topics are what they are called. `theirs` is how clients call them.
+    /// Deletes a topic map. `theirs` is the topic as clients name it.
     pub(crate) async fn delete_topic_map(
         &self,
         caller: &Caller,

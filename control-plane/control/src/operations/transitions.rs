@@ -1,4 +1,4 @@
-//! Changes of state, the fence, and events live.
+//! State transitions, the fence, and the event stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,25 +23,27 @@ use crate::sessions::{FromBrokers, SessionCount, SessionFilter};
 use crate::tickets::fresh_ticket_keys;
 use crate::upkeep::Linked;
 
-/// The states of a broker that serves nobody, whose sessions therefore need no count.
+/// The states in which a broker node serves no clients, so that its sessions need not be counted.
 const SERVING_NOBODY: [&str; 2] = ["fenced", "gone"];
 
-/// What came of a transition.
+/// The result of a transition.
 #[derive(Default)]
 pub(crate) struct Transitioned {
-    /// 0 where it was only rehearsed.
+    /// 0 for a dry run.
     pub(crate) revision: Revision,
-    /// Whose state changed; for a tenant or an authority, those below it.
+    /// The number of credentials whose state changed. For a tenant or an authority, those below it.
     pub(crate) credentials: u64,
-    /// In the wanted state already, or beyond it.
+    /// The number of credentials already in the requested state or beyond it.
     pub(crate) unchanged: u64,
-    /// Rehearsed: live sessions that would be cut, and kept ones that would be discarded.
+    /// For a dry run, the live sessions that would be cut and the persistent sessions that would be
+    /// discarded.
     pub(crate) sessions: Vec<SessionCount>,
-    /// Of the two numbers that the digits of a serial number could be, the one that names something.
+    /// The reading of an ambiguous serial number that matched.
     pub(crate) serial: Option<Serial>,
     /// Consequences that the caller may not expect. Every front end shows them, also for a dry run.
     pub(crate) warnings: Vec<String>,
-    /// Set if the one thing selected was already in the requested state. The fence of `revision` covers that change.
+    /// Set if the one thing selected was already in the requested state. The fence of `revision` covers that
+    /// change.
     pub(crate) repeat: Option<Refusal>,
 }
 
@@ -53,7 +55,8 @@ struct External {
 }
 
 impl Operations {
-    /// Changes the state of whatever a selector names; `comment` is for the audit log. With `dry_run` nothing changes.
+    /// Changes the state of whatever a selector names; `comment` is for the audit log. With `dry_run` nothing
+    /// changes.
     pub(crate) async fn transition(
         &self,
         caller: &Caller,
@@ -97,8 +100,8 @@ impl Operations {
         Ok((named.serial, Operation::Transition { selector: named.selector, transition, comment }))
     }
 
-    /// Updates until each node has confirmed a revision or is fenced. A scoped call can wait for any revision, but sees
-    /// session counts only for changes to its own tenant.
+    /// Streams updates until each node has confirmed a revision or is fenced. A scoped call can wait for any
+    /// revision, but sees session counts only for changes to its own tenant.
     pub(crate) async fn fence(
         &self,
         caller: &Caller,
@@ -116,8 +119,8 @@ impl Operations {
             .map(move |update| if shows_counts { update } else { update.map(FenceUpdate::without_counts) }))
     }
 
-    /// Events live, and the revision after which they come; without one, from now on. The stream ends with the caller's
-    /// certificate.
+    /// Streams the events after revision `after`, by default the current one, and returns that revision. The
+    /// stream ends when the caller's certificate expires or is removed.
     pub(crate) fn watch_events(
         &self,
         caller: &Caller,
@@ -173,7 +176,7 @@ impl Operations {
                 done?
             }
         };
-        // After the change, so that it is not held up.
+        // Done afterwards, so that it does not delay the change.
         if let Some(authority) = denied {
             let reader = self.plane.stale_read()?;
             warnings.extend(off_the_workers(move || Ok(warnings::of_gaps(&reader, &authority)?)).await?);
@@ -181,8 +184,8 @@ impl Operations {
         Ok(Transitioned { warnings, ..done })
     }
 
-    /// Makes sure that a selector which names an external authority reaches every certificate below it. Returns the authority
-    /// if it is the one that changes.
+    /// Makes sure that a selector which names an external authority reaches every certificate below it.
+    /// Returns the authority if it is the one that changes.
     async fn prepare(
         &self,
         permit: Permit<'_>,
@@ -225,7 +228,7 @@ impl Operations {
         if is_authority && is_denial {
             self.void_tickets(permit).await;
         }
-        // After the change, so that it is not held up.
+        // Done afterwards, so that it does not delay the change.
         let linked = match &external {
             Some(external) => self.link_for_older_nodes(permit, &external.authority).await?,
             None => Linked::default(),
@@ -238,8 +241,8 @@ impl Operations {
         })
     }
 
-    /// Tickets given out under an authority that is denied now shall not even be opened. Should this fail, the
-    /// verdict after each resumed handshake still refuses them.
+    /// Rotates the ticket keys, so that TLS session tickets issued under a now denied authority cannot be
+    /// decrypted. If this fails, the verdict after each resumed handshake still rejects them.
     async fn void_tickets(&self, permit: Permit<'_>) {
         let rotated = async {
             let keys = fresh_ticket_keys(self.key_encryption_key.as_ref(), None)?;
@@ -272,7 +275,8 @@ impl Operations {
                 discards,
             ));
         }
-        // revoqctl and the console rehearse a revocation before they confirm it, so this must not need the message log.
+        // revoqctl and the console rehearse a revocation before they confirm it, so this must not need the
+        // message log.
         let in_the_log = self.count_discarded(permit, &filters).await.unwrap_or_else(|error| {
             warnings.push(format!(
                 "offline sessions are not counted, because the message log is unavailable: {error}"
@@ -288,7 +292,8 @@ impl Operations {
         })
     }
 
-    /// The live sessions that the brokers would cut, by node, and where that follows, the kept ones that would be discarded.
+    /// Counts, per node, the live sessions that would be cut and the persistent sessions that would be
+    /// discarded.
     pub(super) async fn sessions_cut(
         &self,
         filters: Vec<(SessionFilter, bool)>,
@@ -311,7 +316,7 @@ impl Operations {
         Ok(nodes.into_values().chain(in_the_log).filter(|count| !count.is_empty()).collect())
     }
 
-    /// A count without a broker that may serve would be wrong.
+    /// Fails if a broker node that may be serving clients did not respond, because the count would be wrong.
     async fn complete(&self, missing: &[String]) -> Result<(), Error> {
         if missing.is_empty() {
             return Ok(());
@@ -339,7 +344,8 @@ fn check_comment(comment: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// An authority may be in the wanted state since before certificates could be linked to it: then they are what changes.
+/// Accepts a repeated transition if there are certificates left to link. The authority may have entered the
+/// state before they could be linked to it, in which case only they change.
 fn unless_links_follow(refusal: Refusal, unlinked: &[Link]) -> Result<Outcome, Refusal> {
     match refusal {
         Refusal::Illegal { from, to, .. } if from == to && !unlinked.is_empty() => Ok(Outcome::default()),
@@ -347,7 +353,7 @@ fn unless_links_follow(refusal: Refusal, unlinked: &[Link]) -> Result<Outcome, R
     }
 }
 
-/// Whose sessions an event cuts, and whether those that are kept for clients that are away end as well.
+/// Returns filters for the sessions that an event cuts, each with whether offline sessions are discarded too.
 fn denied(event: &Event) -> Vec<(SessionFilter, bool)> {
     let (mut ended, mut cut) = (Vec::new(), Vec::new());
     let mut filters = Vec::new();

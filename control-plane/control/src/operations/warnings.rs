@@ -1,4 +1,4 @@
-//! What stands open, for people: with the command that closes it.
+//! Warnings for operators, each with its remedy.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use revoq_credentials::{
 };
 use revoq_rows::{ReadError, Reader};
 
-/// Tenants that a warning names, and drained nodes that are named.
+/// The maximum number of tenants, authorities or drained nodes that the warnings name.
 const NAMES_MAX: usize = 3;
 
-/// The first few items, and the number of the others.
+/// Formats the first few items, followed by the number of remaining ones.
 pub(super) fn some_of(items: impl ExactSizeIterator<Item = impl ToString>) -> String {
     const LISTED_MAX: usize = 10;
     let more = items.len().saturating_sub(LISTED_MAX);
@@ -21,7 +21,8 @@ pub(super) fn some_of(items: impl ExactSizeIterator<Item = impl ToString>) -> St
     if more == 0 { listed } else { format!("{listed} and {more} more") }
 }
 
-/// For an authority that is trusted although it may not sign certificates. Rejecting it now would lock its devices out.
+/// Warns about an authority that is trusted although it may not sign certificates. Rejecting it now would
+/// lock its devices out.
 pub(super) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
     let is_lacking = authority.state != State::Deleted && !Outline::of(&authority.der)?.may_sign_certificates;
     is_lacking.then(|| {
@@ -33,7 +34,7 @@ pub(super) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
     })
 }
 
-/// For a denial of an external authority, which cannot reach a certificate through an unknown intermediate.
+/// Warns that a denial of an external authority cannot reach certificates through an unknown intermediate.
 pub(super) fn of_gaps(reader: &dyn Reader, authority: &Authority) -> Result<Option<String>, ReadError> {
     let Authority { tenant, name, der, .. } = authority;
     let plan::Gaps { issuers, is_truncated } = plan::gaps(reader, tenant, der)?;
@@ -48,7 +49,7 @@ pub(super) fn of_gaps(reader: &dyn Reader, authority: &Authority) -> Result<Opti
     }))
 }
 
-/// For the authorities and certificates of one tenant, or of all.
+/// Returns the warnings about the authorities and certificates of one tenant, or of all tenants.
 pub(super) fn of_certificates(
     reader: &dyn Reader,
     scope: Option<&TenantName>,
@@ -71,7 +72,7 @@ pub(super) fn of_certificates(
     Ok(warnings)
 }
 
-/// Of the settings in force.
+/// Warns if the settings accept unauthenticated clients.
 pub(super) fn of(settings: &Settings) -> Vec<String> {
     let client_certificate = settings.client_certificate;
     let open = match (client_certificate, settings.anonymous) {
@@ -110,8 +111,8 @@ pub(super) fn of_policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Op
     Ok(locks_out.then(|| format!("{consequence}; add the line `allow connect`")))
 }
 
-/// Of drained broker nodes that are gone: nobody would look for the reason when they come back. The first
-/// are named.
+/// Warns about the first few drained broker nodes that are not running. When they return, it would not be
+/// obvious why they serve no clients.
 pub(super) fn of_drained(reader: &dyn Reader) -> Result<Vec<String>, ReadError> {
     let drained = query::drained(reader)?;
     let nodes = if drained.is_empty() { Vec::new() } else { query::nodes(reader)? };
@@ -124,8 +125,8 @@ pub(super) fn of_drained(reader: &dyn Reader) -> Result<Vec<String>, ReadError> 
     Ok(gone.take(NAMES_MAX).map(text).collect())
 }
 
-/// Of the tenants without a policy in force. Without `has_policies` there is none in any tenant, and only the first
-/// are read.
+/// Warns about tenants with no policy in force. If `has_policies` is `false`, that is every tenant, so only
+/// the first few are read.
 pub(super) fn of_tenants(reader: &dyn Reader, has_policies: bool) -> Result<Option<String>, ReadError> {
     let size = if has_policies { PAGE_SIZE_MAX } else { NAMES_MAX };
     let (mut names, mut count, mut next) = (Vec::new(), 0, None);
@@ -148,7 +149,7 @@ pub(super) fn of_tenants(reader: &dyn Reader, has_policies: bool) -> Result<Opti
     }
 }
 
-/// `names` are the first of those that are open.
+/// Formats the warning for `count` tenants without policies, of which `names` are the first.
 fn open(names: &[TenantName], count: u64) -> Option<String> {
     let (whose, option) = match names {
         [] => return None,
