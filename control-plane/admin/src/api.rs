@@ -1,4 +1,4 @@
-//! Calls to the control plane: fail-over, time limits, and what to show meanwhile.
+//! Calls to the control plane, with failover, timeouts and a progress indicator.
 use std::time::Duration;
 
 use revoq_credentials::TenantName;
@@ -13,7 +13,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::error::Error;
 use crate::progress::Progress;
 
-/// The replicas of the context's cluster.
+/// A client for the replicas of the context's cluster.
 pub struct Api {
     channel: ControlChannel,
     bundle: Bundle,
@@ -22,31 +22,31 @@ pub struct Api {
     scope: Option<TenantName>,
 }
 
-/// The way to replicas for who shares their secret and has no certificate.
+/// Creates a channel that authenticates with the replicas' secret instead of a certificate.
 ///
 /// # Errors
-/// [`Error::Input`] for an address that cannot be used.
+/// [`Error::Input`] if an address is invalid.
 pub fn by_secret<A: AsRef<str>>(addresses: &[A], secret: &Secret) -> Result<ControlChannel, Error> {
     Ok(ControlChannel::new(addresses, &secret.tls(Sharers::Replicas)?, Options::default())?)
 }
 
 impl Api {
-    /// Connects to nothing yet. Must be called within a tokio runtime.
+    /// Creates a client that connects on first use. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::Input`] for an identity or an address that cannot be used.
+    /// [`Error::Input`] if the identity or an address is invalid.
     pub fn new(bundle: Bundle, timeout: Duration) -> Result<Api, Error> {
         let channel = ControlChannel::new(&bundle.endpoints, &bundle.identity().into(), Options::default())?;
         Ok(Api { channel, bundle, timeout, is_quiet: false, scope: None })
     }
 
-    /// The same for a command that makes many calls and shows its own progress.
+    /// Disables the spinner, for a command that makes many calls and shows its own progress.
     #[must_use]
     pub fn quiet(self) -> Api {
         Api { is_quiet: true, ..self }
     }
 
-    /// The same, with every call limited to a tenant.
+    /// Limits every call to the tenant `scope`.
     #[must_use]
     pub fn limited_to(self, scope: Option<TenantName>) -> Api {
         Api { scope, ..self }
@@ -67,7 +67,10 @@ impl Api {
         self.read(v1::ClusterRootRequest {}, call).await
     }
 
-    /// Call before a change whose request does not name the tenant: an earlier release would apply it to all tenants.
+    /// Checks that the replica honours the tenant scope.
+    ///
+    /// Call this before a change whose request does not name the tenant: an earlier release would apply the
+    /// change to all tenants.
     pub(crate) async fn expect_scope(&self) -> Result<(), Error> {
         if self.scope.is_none() || self.confirmed_scope().await?.is_some() {
             return Ok(());
@@ -78,25 +81,25 @@ impl Api {
         )))
     }
 
-    /// The context in use.
+    /// The bundle of the context in use.
     #[must_use]
     pub fn bundle(&self) -> &Bundle {
         &self.bundle
     }
 
-    /// For streams, which fail over by themselves.
+    /// The underlying channel, for streams that handle failover themselves.
     #[must_use]
     pub fn channel(&self) -> &ControlChannel {
         &self.channel
     }
 
-    /// For how long a stream goes on trying.
+    /// How long a stream keeps retrying.
     #[must_use]
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// A request that changes nothing: asked again at will.
+    /// Sends a read-only request, which is always safe to retry.
     ///
     /// # Errors
     /// [`Error::Status`].
@@ -106,12 +109,12 @@ impl Api {
         F: Fn(Channel, Request<M>) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        // Half of the time for one replica leaves the other half for the next.
+        // Give one replica half of the timeout, so that there is time to try another.
         let persistence = Persistence::READ.with_answer_timeout(self.timeout / 2);
         self.call(persistence, request, call).await
     }
 
-    /// A request that changes something: asked again only when it surely changed nothing.
+    /// Sends a mutating request, which is retried only if it is known to have had no effect.
     ///
     /// # Errors
     /// [`Error::Status`].

@@ -1,4 +1,4 @@
-//! What every command works with.
+//! State shared by all commands.
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -14,7 +14,7 @@ use crate::view::printable;
 
 const TENANT_VARIABLE: &str = "REVOQ_TENANT";
 
-/// One run of `revoqctl`.
+/// One invocation of `revoqctl`.
 pub struct App<'a> {
     /// Standard output.
     pub screen: Screen<'a>,
@@ -22,12 +22,12 @@ pub struct App<'a> {
     global: Global,
     /// The tenant that every call of the command is limited to.
     scope: Option<TenantName>,
-    /// The tenant that the caller is bound to, once the control plane has been asked.
+    /// The tenant that the caller is bound to, cached after the first query.
     own_tenant: OnceLock<Option<TenantName>>,
 }
 
 impl<'a> App<'a> {
-    /// Results go to `out`, remarks to `notes`.
+    /// Creates an `App` that writes results to `out` and diagnostics to `notes`.
     pub fn new(global: Global, out: &'a mut dyn Write, notes: &'a mut dyn Write) -> App<'a> {
         App {
             screen: Screen::new(out, global.output),
@@ -38,7 +38,8 @@ impl<'a> App<'a> {
         }
     }
 
-    /// Takes the scope from `--tenant` or `REVOQ_TENANT`. Cluster-wide commands reject the flag and ignore the variable.
+    /// Takes the scope from `--tenant` or `REVOQ_TENANT`. Cluster-wide commands reject the flag and ignore
+    /// the variable.
     pub(crate) fn choose_scope(&mut self, command: &Command) -> Result<(), Error> {
         self.scope = match (self.global.tenant.clone(), command.is_cluster_wide()) {
             (Some(_), true) => {
@@ -50,7 +51,9 @@ impl<'a> App<'a> {
         Ok(())
     }
 
-    /// The tenant that the command is limited to: the one given, or else the caller's own. `None`: the whole cluster.
+    /// The tenant that the command is limited to: the given one, or else the caller's own.
+    ///
+    /// `None` means the whole cluster.
     pub(crate) async fn scope(&self) -> Result<Option<TenantName>, Error> {
         if self.scope.is_some() {
             return Ok(self.scope.clone());
@@ -67,44 +70,44 @@ impl<'a> App<'a> {
         Ok(self.scope().await?.unwrap_or_default())
     }
 
-    /// The options of every command.
+    /// The global options.
     #[must_use]
     pub fn global(&self) -> &Global {
         &self.global
     }
 
-    /// A remark for people; on standard error, so that results stay clean.
+    /// Prints a diagnostic to standard error, which keeps it apart from the results.
     pub fn note(&mut self, text: &str) {
-        // What a peer chose may be in it.
+        // The text may contain strings that a peer controls.
         for line in text.lines() {
-            // Standard error may be closed; that is no reason to fail.
+            // A closed standard error must not fail the command.
             let _ = writeln!(self.notes, "{}", printable(line));
         }
     }
 
-    /// The warnings of an operation, on standard error.
+    /// Prints the warnings of an operation to standard error.
     pub fn warn(&mut self, warnings: &[String]) {
         for warning in warnings {
             self.note(&format!("Warning: {warning}"));
         }
     }
 
-    /// The contexts file.
+    /// The path of the contexts file.
     ///
     /// # Errors
-    /// [`Error::Context`] where there is no home folder.
+    /// [`Error::Context`] if no path is given and there is no home directory.
     pub fn contexts_path(&self) -> Result<PathBuf, Error> {
         let home = std::env::var_os("HOME").map(PathBuf::from);
         contexts::path(self.global.config.as_deref(), home.as_deref())
     }
 
-    /// The control plane of the chosen context.
+    /// Creates a client for the control plane of the selected context.
     ///
     /// # Errors
-    /// What is wrong with the context.
+    /// Fails if the context cannot be read or is invalid.
     pub fn api(&self) -> Result<Api, Error> {
         let mut bundle = match self.global.context.as_deref() {
-            // Without a home folder too, as in a container.
+            // A bundle file must work without a home directory, as in a container.
             Some(file) if contexts::looks_like_path(file) => contexts::read_bundle(Path::new(file))?,
             choice => contexts::resolve(choice, &self.contexts_path()?)?.1,
         };

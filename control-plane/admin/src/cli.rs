@@ -1,4 +1,4 @@
-//! The command line. Each command's arguments stand beside what it does, in [`commands`].
+//! The command line. Each command's arguments are defined with its implementation, in [`commands`].
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -13,20 +13,20 @@ use crate::error::EXIT_CODES;
 use crate::parse;
 use crate::screen::Format;
 
-/// Administers a Revoq cluster: devices, their certificates, passwords and tokens, what they may do,
-/// sessions, retained messages, and the cluster itself.
+/// Administer a Revoq cluster: devices, certificates, passwords, tokens, policies, sessions, retained
+/// messages and nodes.
 #[derive(Debug, Parser)]
 #[command(name = "revoqctl", version, after_help = EXIT_CODES, max_term_width = 120)]
 pub struct Cli {
-    /// Options of every command.
+    /// The global options.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Options of every command.
+/// Options that every command accepts.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options of every command")]
 pub struct Global {
@@ -36,15 +36,15 @@ pub struct Global {
     /// The contexts file [default: ~/.config/revoq/contexts.toml]
     #[arg(long, global = true, env = "REVOQ_CONFIG", hide_env_values = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Ask these replicas instead of those of the context; repeatable
+    /// Connect to this replica instead of those in the context; repeatable
     #[arg(long, global = true, value_name = "HOST:PORT")]
     pub endpoint: Vec<String>,
-    /// Limit the command to this tenant [env: REVOQ_TENANT] [default: your own tenant; for cluster administrators,
-    /// `default` where a tenant is needed and all tenants otherwise]
+    /// Limit the command to this tenant [env: REVOQ_TENANT] [default: your own tenant; for cluster
+    /// administrators, `default` where a tenant is needed and all tenants otherwise]
     #[arg(long, global = true, value_name = "NAME")]
     #[expect(clippy::doc_markdown, reason = "this is help text")]
     pub tenant: Option<TenantName>,
-    /// Format of the results: table, json or yaml
+    /// Output format: table, json or yaml
     #[arg(
         long,
         short,
@@ -55,12 +55,12 @@ pub struct Global {
         hide_possible_values = true
     )]
     pub output: Format,
-    /// How long to go on trying while no replica answers
+    /// How long to keep retrying while no replica responds
     #[arg(long, global = true, value_parser = parse::duration, default_value = "10s", value_name = "DURATION")]
     pub timeout: Duration,
 }
 
-/// What to do.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 #[expect(missing_docs, reason = "the commands' own documentation is their help")]
 pub enum Command {
@@ -74,7 +74,7 @@ pub enum Command {
     Administrator(administrator::Command),
     #[command(subcommand)]
     Access(access::Command),
-    /// Open the web console: prints a link that signs a browser in
+    /// Print a link that signs you in to the web console
     Console,
     #[command(subcommand)]
     Tenant(tenant::Command),
@@ -107,7 +107,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether it concerns the cluster or `revoqctl` itself, so that a tenant does not apply.
+    /// Whether the command concerns the cluster or `revoqctl` itself, so that a tenant does not apply.
     #[must_use]
     pub fn is_cluster_wide(&self) -> bool {
         matches!(

@@ -1,4 +1,6 @@
-//! The contexts file: named bundles, one of them current. It holds private keys, so only its owner reads it.
+//! The contexts file: named bundles, one of which is current.
+//!
+//! The file contains private keys, so only its owner can read it.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -9,24 +11,24 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::files;
 
-/// Below the home folder.
+/// Relative to the home directory.
 const DEFAULT_PATH: &str = ".config/revoq/contexts.toml";
 
-/// What the file holds.
+/// The contents of the contexts file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contexts {
-    /// Used where no context is named.
+    /// The context to use if none is specified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
-    /// By name.
+    /// The bundles, by context name.
     #[serde(default)]
     pub contexts: BTreeMap<String, Bundle>,
 }
 
-/// Where the contexts file is: as given, or in the home folder.
+/// Returns the path of the contexts file: `given`, or else the default under `home`.
 ///
 /// # Errors
-/// [`Error::Context`] where there is no home folder.
+/// [`Error::Context`] if both are `None`.
 pub fn path(given: Option<&Path>, home: Option<&Path>) -> Result<PathBuf, Error> {
     match (given, home) {
         (Some(path), _) => Ok(path.to_owned()),
@@ -40,7 +42,7 @@ pub fn path(given: Option<&Path>, home: Option<&Path>) -> Result<PathBuf, Error>
 }
 
 impl Contexts {
-    /// Reads the file; none is an empty one.
+    /// Reads the file. A missing file is treated as empty.
     ///
     /// # Errors
     /// [`Error::File`] or [`Error::Context`].
@@ -56,7 +58,7 @@ impl Contexts {
         })
     }
 
-    /// Writes the file and its folder.
+    /// Writes the file, creating its directory if needed.
     ///
     /// # Errors
     /// [`Error::File`].
@@ -68,10 +70,10 @@ impl Contexts {
         files::write(path, &text, files::PRIVATE, true)
     }
 
-    /// The bundle of a name.
+    /// Returns the bundle of the context `name`.
     ///
     /// # Errors
-    /// [`Error::Context`] naming those that there are.
+    /// [`Error::Context`], listing the known contexts, if there is no such context.
     pub fn named(&self, name: &str) -> Result<&Bundle, Error> {
         self.contexts.get(name).ok_or_else(|| {
             let names: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
@@ -87,10 +89,10 @@ impl Contexts {
     }
 }
 
-/// A context by its name, or a bundle file by its path; without a choice the current context.
+/// Resolves a context name or bundle path. Without `choice`, returns the current context.
 ///
 /// # Errors
-/// [`Error::Context`], [`Error::File`] or what is wrong with the bundle.
+/// [`Error::Context`] if the context is unknown or its bundle is invalid; [`Error::File`].
 pub fn resolve(choice: Option<&str>, path: &Path) -> Result<(String, Bundle), Error> {
     let Some(choice) = choice else {
         let contexts = Contexts::load(path)?;
@@ -108,16 +110,16 @@ pub fn resolve(choice: Option<&str>, path: &Path) -> Result<(String, Bundle), Er
     Ok((choice.to_owned(), bundle))
 }
 
-/// Whether a choice names a file, whatever contexts there are.
+/// Whether `choice` is always treated as a path rather than a context name.
 #[must_use]
 pub fn looks_like_path(choice: &str) -> bool {
     choice.contains('/') || choice.ends_with(".toml")
 }
 
-/// A bundle file, or the data folder of a replica.
+/// Reads a bundle from a file, or from a replica's data directory.
 ///
 /// # Errors
-/// [`Error::File`], or [`Error::Context`] with what is wrong in it.
+/// [`Error::File`], or [`Error::Context`] if the bundle is invalid.
 pub fn read_bundle(path: &Path) -> Result<Bundle, Error> {
     if path.is_dir() {
         return read_folder(path);
@@ -126,14 +128,14 @@ pub fn read_bundle(path: &Path) -> Result<Bundle, Error> {
     Bundle::parse(&text).map_err(|error| unusable(path.display().to_string(), &error))
 }
 
-/// What a replica says of itself in its data folder.
+/// The fields of a replica's `node.toml` that a bundle needs.
 #[derive(Deserialize)]
 struct Member {
     cluster: String,
     address: String,
 }
 
-/// With the replica's own identity: whoever can read that has everything anyway.
+/// Builds a bundle from the replica's own identity. Anyone who can read that already has full access.
 fn read_folder(folder: &Path) -> Result<Bundle, Error> {
     let read = |name: &str| files::read_text(&folder.join(name));
     let member: Member = input::toml(&read("node.toml")?).map_err(|reason| Error::Context {

@@ -1,4 +1,4 @@
-//! What can go wrong, the exit code of each, and what to do next.
+//! Errors, with their exit codes and suggested remedies.
 use std::path::{Path, PathBuf};
 
 use revoq_credentials::{PolicyError, Username};
@@ -9,29 +9,29 @@ use crate::password_list::Problems;
 
 /// Exit codes, as `revoqctl help` lists them.
 pub mod exit {
-    /// Done.
+    /// Success.
     pub const OK: u8 = 0;
-    /// Something else went wrong: a file, the server's internals.
+    /// Any other failure, such as a file error or an internal server error.
     pub const FAILURE: u8 = 1;
     /// The command line or a value in it is not valid.
     pub const USAGE: u8 = 2;
-    /// What was named does not exist.
+    /// The named object does not exist.
     pub const NOT_FOUND: u8 = 3;
-    /// Refused as things stand: an illegal transition, a name that is taken, a limit.
+    /// Rejected in the current state: an illegal transition, a name conflict or a limit.
     pub const REFUSED: u8 = 4;
-    /// This administrator may not, or is not known.
+    /// The administrator is not authorized or not authenticated.
     pub const PERMISSION: u8 = 5;
-    /// No replica answered, or there is no quorum. Nothing was changed.
+    /// No replica responded, or there is no quorum. Nothing was changed.
     pub const UNAVAILABLE: u8 = 6;
-    /// The change is made, but not confirmed on every broker node.
+    /// The change is committed, but not confirmed on every broker node.
     pub const UNCONFIRMED: u8 = 7;
     /// It is unknown whether the change was made.
     pub const UNKNOWN: u8 = 8;
-    /// The audit log does not verify.
+    /// The audit log failed verification.
     pub const AUDIT: u8 = 9;
 }
 
-/// For the help text.
+/// The list of exit codes in the help text.
 pub const EXIT_CODES: &str = "\
 Exit codes:
   0  done
@@ -45,123 +45,123 @@ Exit codes:
   8  unknown: the change may have been made; look before you repeat it
   9  the audit log does not verify";
 
-/// A command's failure. `Display` says what and where; [`Error::remedy`] what to do.
+/// A command's failure. `Display` describes the problem, and [`Error::remedy`] suggests the next step.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A value on the command line or in a file.
+    /// An invalid value on the command line or in a file.
     #[error("{field}: {value:?} is not valid: {remedy}")]
     Value {
         /// The flag or field.
         field: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What is expected.
+        /// A description of the valid values.
         remedy: String,
     },
-    /// Flags that do not go together, or that are missing.
+    /// Conflicting or missing flags.
     #[error("{0}")]
     Usage(String),
     /// A file that cannot be read or written.
     #[error("{action} {}: {source}", path.display())]
     File {
-        /// "read", "write" ...
+        /// The failed operation, such as "read" or "write".
         action: &'static str,
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// A file that is no policy.
+    /// An invalid policy file.
     #[error("{}: {problem}", path.display())]
     Policy {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// In which line, and what to write there.
+        /// The offending line, and how to correct it.
         problem: PolicyError,
     },
-    /// Lines of a list that cannot be used. Nothing was changed.
+    /// A password list with invalid lines. Nothing was changed.
     #[error("{}: nothing was imported. What is wrong:\n{problems}", path.display())]
     List {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Which lines, and why.
+        /// The problem with each invalid line.
         problems: Problems,
     },
-    /// An import that ended early.
+    /// An import that failed before it was complete.
     #[error("{set} of {wanted} passwords are set, and that of {username} is not: {source}")]
     Import {
-        /// How many were set.
+        /// The number of passwords that were set.
         set: usize,
-        /// How many should have been.
+        /// The number of passwords to set.
         wanted: usize,
-        /// The first that was not.
+        /// The first username that failed.
         username: Username,
-        /// Why.
+        /// The cause of that failure.
         source: Box<Error>,
     },
-    /// The contexts file or a bundle.
+    /// A problem with the contexts file or a bundle.
     #[error("{place}: {reason}")]
     Context {
-        /// Which file or context.
+        /// The affected file or context.
         place: String,
-        /// What is wrong with it.
+        /// A description of the problem.
         reason: String,
-        /// What to do.
+        /// The suggested next step.
         remedy: String,
     },
-    /// Certificates, keys, addresses.
+    /// An invalid certificate, key or address.
     #[error(transparent)]
     Input(#[from] revoq_proto::Error),
-    /// A replica's refusal, or no answer.
+    /// A replica rejected the request, or none responded.
     #[error("{}", status_text(.0))]
     Status(Box<Status>),
-    /// Looked for in a list and not there.
+    /// The named object does not exist.
     #[error("{what} {value:?} does not exist")]
     NotFound {
-        /// "authority", "session" ...
+        /// The kind of object, such as "authority" or "session".
         what: &'static str,
-        /// Its name.
+        /// The object's name.
         value: String,
-        /// Where to look.
+        /// How to list the existing objects.
         remedy: &'static str,
     },
-    /// Not every broker node has confirmed.
+    /// Not every broker node has confirmed the change.
     #[error(
         "revision {revision} is committed, but {unconfirmed} of {nodes} broker nodes have not confirmed it"
     )]
     Unconfirmed {
-        /// The change.
+        /// The revision of the change.
         revision: u64,
-        /// How many have not.
+        /// The number of broker nodes that have not confirmed it.
         unconfirmed: usize,
-        /// How many there are.
+        /// The total number of broker nodes.
         nodes: usize,
     },
-    /// The change is made, and no replica tells whether it is confirmed.
+    /// The change is committed, but no replica reported its fence.
     #[error("revision {revision} is committed, but its fence cannot be followed: {}", status_text(.status))]
     Unwatched {
-        /// The change.
+        /// The revision of the change.
         revision: u64,
-        /// Why.
+        /// The error from following the fence.
         status: Box<Status>,
     },
-    /// A drained node that somebody waits for.
+    /// A drained node still had sessions when `--wait` timed out.
     #[error("{node} is drained, but still has sessions")]
     Occupied {
-        /// Its name.
+        /// The node's name.
         node: String,
     },
     /// The audit log was tampered with, or is incomplete.
     #[error("the audit log does not verify: {0}")]
     Audit(String),
-    /// A message that does not say what the protocol says it does.
+    /// A response lacks a field that the protocol requires.
     #[error("the control plane's answer lacks {0}")]
     Answer(&'static str),
-    /// The administrator did not say yes.
+    /// The user did not confirm the operation.
     #[error("not confirmed: nothing was changed")]
     Declined,
-    /// Standard output is closed: the reader has seen enough.
+    /// Writing to standard output failed, usually because the reader closed the pipe.
     #[error("standard output: {0}")]
     Output(std::io::Error),
 }
@@ -173,13 +173,13 @@ impl From<Status> for Error {
 }
 
 impl Error {
-    /// A value that is not valid; long values are shortened.
+    /// Creates an [`Error::Value`], truncating a long value.
     pub fn value(field: &'static str, value: &str, remedy: impl Into<String>) -> Error {
         let shortened: String = value.chars().take(80).collect();
         Error::Value { field, value: shortened, remedy: remedy.into() }
     }
 
-    /// A file error, for `map_err`.
+    /// Returns a closure that creates an [`Error::File`], for `map_err`.
     pub fn file(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
         let path = path.to_owned();
         move |source| Error::File { action, path, source }
@@ -191,7 +191,7 @@ impl Error {
         match self {
             Error::Value { .. } | Error::Policy { .. } | Error::List { .. } => exit::USAGE,
             Error::Usage(_) | Error::Input(_) => exit::USAGE,
-            // Other codes would say that nothing was changed.
+            // Other codes would imply that nothing was changed.
             Error::Import { set: 1.., .. } => exit::FAILURE,
             Error::Import { source, .. } => source.exit_code(),
             Error::Context { .. } | Error::File { .. } | Error::Answer(_) => exit::FAILURE,
@@ -204,7 +204,7 @@ impl Error {
         }
     }
 
-    /// The next step, where there is one that the message does not name.
+    /// The suggested next step, unless there is none or the message already includes it.
     #[must_use]
     pub fn remedy(&self) -> Option<String> {
         let text = match self {
@@ -276,7 +276,7 @@ fn status_remedy(code: Code) -> Option<&'static str> {
     })
 }
 
-/// Fields of requests that a flag fills.
+/// Request fields, and the flags that set them.
 const FLAGS: [(&str, &str); 11] = [
     ("ttl", "--ttl"),
     ("ttl_ms", "--ttl"),
@@ -291,7 +291,7 @@ const FLAGS: [(&str, &str); 11] = [
     ("duration", "--duration"),
 ];
 
-/// The control plane's words about a field, with the flag in its place.
+/// Replaces the field name at the start of a control plane message with the corresponding flag.
 fn with_flag(message: &str) -> String {
     let (field, rest) = message.split_once(' ').unwrap_or((message, ""));
     let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == field) else { return message.to_owned() };
@@ -303,7 +303,7 @@ fn with_flag(message: &str) -> String {
 
 fn status_text(status: &Status) -> String {
     let name = match status.code() {
-        // These say so themselves: "field `value` is not valid: ...".
+        // These messages need no prefix: "field `value` is not valid: ...".
         Code::InvalidArgument => return with_flag(status.message()),
         Code::NotFound => "not found",
         Code::AlreadyExists | Code::FailedPrecondition => "refused",

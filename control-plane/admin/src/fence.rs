@@ -14,25 +14,26 @@ use crate::progress::Progress;
 use crate::view::Fence;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// What stands for "without limit": longer than any lease and grace.
+/// The limit if none is given: longer than any lease and grace period.
 const FOREVER: Duration = Duration::from_secs(365 * 86_400);
 
 /// `--wait`.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct WaitArgs {
-    /// Wait until every broker node has confirmed the change or is fenced, and show them; exit code 7 if one has not
+    /// Wait until every broker node has confirmed the change or is fenced, and list the nodes; otherwise exit
+    /// with code 7
     #[arg(long)]
     pub wait: bool,
-    /// Wait at most this long [default: until each node's lease and grace have ended]
+    /// Wait at most this long [default: until each node's lease and grace period have expired]
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = parse::duration)]
     pub wait_timeout: Option<Duration>,
 }
 
 impl WaitArgs {
-    /// The fence of a change that is made, where it is asked for.
+    /// Waits for the fence of a committed change, if `--wait` is given.
     ///
     /// # Errors
-    /// [`Error::Unwatched`]: whatever becomes of the waiting, the change stands.
+    /// [`Error::Unwatched`] if the fence cannot be followed. The change remains committed.
     pub async fn run(&self, api: &Api, revision: u64) -> Result<Option<Fence>, Error> {
         if !self.wait {
             return Ok(None);
@@ -48,7 +49,7 @@ impl WaitArgs {
 /// Follows the fence until no node is waiting, or until `limit` has passed.
 ///
 /// # Errors
-/// [`Error::Status`] when no replica knows about the fence for as long as the api's timeout.
+/// [`Error::Status`] if the request is rejected, or no replica reports the fence within [`Api::timeout`].
 pub async fn wait(api: &Api, revision: u64, limit: Option<Duration>) -> Result<Fence, Error> {
     let deadline = Instant::now() + limit.unwrap_or(FOREVER).min(FOREVER);
     let progress = Progress::bar(0, format!("revision {revision}: broker nodes confirmed"));
@@ -57,7 +58,7 @@ pub async fn wait(api: &Api, revision: u64, limit: Option<Duration>) -> Result<F
     loop {
         let followed = timeout_at(deadline, follow(api, revision, &progress, &mut last)).await;
         let status = match followed {
-            // The time is over: what is known now is the answer.
+            // On timeout, return the latest known state.
             Err(_) | Ok(Ok(())) => return Ok(last.into()),
             Ok(Err(Failure { heard_something: true, status })) => {
                 patience = Instant::now() + api.timeout();
@@ -77,7 +78,7 @@ struct Failure {
     status: Status,
 }
 
-/// One stream, to its end.
+/// Follows one stream until the fence is complete or the stream fails.
 async fn follow(
     api: &Api,
     revision: u64,
@@ -118,7 +119,7 @@ fn show(progress: &Progress, update: &FenceUpdate) {
     progress.set(settled as u64);
 }
 
-/// Worth asking another replica: asking about a fence changes nothing.
+/// Whether to retry on another replica. A fence query is read-only, so retrying is safe.
 fn is_transient(status: &Status) -> bool {
     let code = status.code();
     matches!(
@@ -127,7 +128,7 @@ fn is_transient(status: &Status) -> bool {
     )
 }
 
-/// Exit code 7 unless the change is effective everywhere.
+/// Fails with exit code 7 if the fence shows that the change is not effective everywhere.
 ///
 /// # Errors
 /// [`Error::Unconfirmed`].

@@ -1,4 +1,4 @@
-//! Files: certificates in, certificates and keys out.
+//! Reads input files, and writes certificates and keys.
 use std::borrow::Cow;
 use std::fs;
 use std::io::{self, Read, Write as _};
@@ -9,33 +9,33 @@ use revoq_proto::{input, pem};
 
 use crate::error::Error;
 
-/// Readable by their owner alone: keys.
+/// The file mode for keys: readable only by the owner.
 pub const PRIVATE: u32 = 0o600;
-/// Readable by all: certificates.
+/// The file mode for certificates: readable by everyone.
 pub const PUBLIC: u32 = 0o644;
-/// Bytes of a list.
+/// The maximum size of a list, in bytes.
 const LIST_SIZE_MAX: u64 = 64 << 20;
 
-/// The content of a small file; `-` is standard input.
+/// Reads a small file; `-` is standard input.
 ///
 /// # Errors
-/// [`Error::File`], also for one that is too large.
+/// [`Error::File`], including if the file is too large.
 pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
     let is_stdin = path == Path::new("-");
     let content = if is_stdin { input::take(io::stdin().lock()) } else { input::read(path) };
     content.map_err(Error::file("read", path))
 }
 
-/// As [`read`], for text.
+/// Like [`read`], but decodes the file as text.
 ///
 /// # Errors
-/// [`Error::File`], also for what is in an encoding that the file does not name.
+/// [`Error::File`], including if the text is not UTF-8 and has no byte order mark.
 pub fn read_text(path: &Path) -> Result<String, Error> {
     let text = input::text(&read(path)?).map(Cow::into_owned);
     text.map_err(Error::file("read", path))
 }
 
-/// What a file holds as DER or as the first block of PEM with this label.
+/// Reads a DER file, or the first block with this label in a PEM file.
 ///
 /// # Errors
 /// [`Error::File`] or [`Error::Input`].
@@ -43,7 +43,7 @@ pub fn read_der(path: &Path, label: &str) -> Result<Vec<u8>, Error> {
     Ok(pem::der_or_pem(&path.display().to_string(), label, &read(path)?)?)
 }
 
-/// The certificates that a file holds, DER; at least one.
+/// Reads all certificates in a file as DER. Returns at least one.
 ///
 /// # Errors
 /// As [`read_der`].
@@ -51,7 +51,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     Ok(pem::der_or_all_pem(&path.display().to_string(), pem::CERTIFICATE, &read(path)?)?)
 }
 
-/// The text of a list, which may be longer than other files; `-` is standard input.
+/// Reads a list, which may be larger than other files; `-` is standard input.
 ///
 /// # Errors
 /// As [`read_text`].
@@ -73,10 +73,10 @@ pub fn read_list(path: &Path) -> Result<String, Error> {
     text.map_err(Error::file("read", path))
 }
 
-/// The content of an export, which may be of any size.
+/// Reads an export of any size.
 ///
 /// # Errors
-/// [`Error::File`], also for a device, which may never end.
+/// [`Error::File`], including for a character device, whose input may never end.
 pub fn read_export(path: &Path) -> Result<Vec<u8>, Error> {
     let read = || {
         let mut file = fs::File::open(path)?;
@@ -90,7 +90,9 @@ pub fn read_export(path: &Path) -> Result<Vec<u8>, Error> {
     read().map_err(Error::file("read", path))
 }
 
-/// Writes a new file; one that exists is replaced only with `replace`. The mode is set before the content.
+/// Writes a file, overwriting an existing one only if `replace` is set.
+///
+/// The mode is set before any content is written.
 ///
 /// # Errors
 /// [`Error::File`].
@@ -103,7 +105,7 @@ pub fn write(path: &Path, content: &str, mode: u32, replace: bool) -> Result<(),
     opened.and_then(|mut file| file.write_all(content.as_bytes())).map_err(Error::file("write", path))
 }
 
-/// Through a file beside it, so that a crash leaves the old content or the new one.
+/// Writes a temporary file and renames it, so that a crash leaves either the old or the new content.
 fn write_atomically(path: &Path, content: &str, mode: u32) -> Result<(), Error> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let beside = path.with_file_name(format!(".{name}.{}", std::process::id()));
@@ -112,7 +114,7 @@ fn write_atomically(path: &Path, content: &str, mode: u32) -> Result<(), Error> 
     fs::rename(&beside, path).map_err(Error::file("write", path))
 }
 
-/// Makes a folder that only its owner reads, with its parents.
+/// Creates a directory and its parents, accessible only to the owner.
 ///
 /// # Errors
 /// [`Error::File`].

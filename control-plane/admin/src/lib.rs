@@ -1,7 +1,8 @@
 //! `revoqctl`: the administrator's command line.
 //!
-//! [`cli`] says what can be asked, [`commands`] does it through [`api`], [`view`] is what comes out, and [`screen`]
-//! prints that as a table, JSON or YAML. [`run`] is all of it; `main.rs` only starts a runtime.
+//! [`cli`] defines the command line, and [`commands`] implements it through [`api`]. The results are [`view`]
+//! types, which [`screen`] prints as a table, JSON or YAML. [`run`] is the entry point; `main.rs` only starts
+//! a runtime.
 
 pub mod api;
 pub mod app;
@@ -25,12 +26,12 @@ use app::App;
 use cli::Cli;
 use error::{Error, exit};
 
-/// Runs one command and answers with the exit code of the process. Must be called within a tokio runtime.
+/// Runs one command and returns the process's exit code. Must be called within a tokio runtime.
 pub async fn run(cli: Cli, out: &mut dyn Write, notes: &mut dyn Write) -> u8 {
     let mut app = App::new(cli.global, out, notes);
     match commands::run(&mut app, cli.command).await {
         Ok(()) => exit::OK,
-        // `revoqctl ... | head` has what it wants.
+        // A closed pipe, as in `revoqctl ... | head`, is not a failure.
         Err(Error::Output(error)) if error.kind() == ErrorKind::BrokenPipe => exit::OK,
         Err(error) => {
             app.note(&format!("revoqctl: {error}"));

@@ -17,7 +17,7 @@ fn main() -> ExitCode {
     };
     let mut stdout = std::io::stdout().lock();
     let code = runtime.block_on(revoq_admin::run(cli, &mut stdout, &mut std::io::stderr()));
-    // A name may still be looked up, which cannot be stopped and takes as long as DNS takes.
+    // Do not wait for a pending DNS lookup, which cannot be cancelled.
     runtime.shutdown_background();
     ExitCode::from(code)
 }

@@ -1,4 +1,4 @@
-//! Something to look at while a command takes over a second: on standard error, and only on a terminal.
+//! Progress indicators for commands that take over a second, drawn on standard error if it is a terminal.
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -14,13 +14,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Of unknown length: a spinner with a text.
+    /// Creates a spinner, for work of unknown length.
     #[must_use]
     pub fn spinner(message: impl Into<String>) -> Progress {
         Progress::start(ProgressBar::hidden(), "{spinner} {msg} {pos}", message.into())
     }
 
-    /// Of known length.
+    /// Creates a bar, for work of known length.
     #[must_use]
     pub fn bar(length: u64, message: impl Into<String>) -> Progress {
         let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::hidden());
@@ -33,19 +33,19 @@ impl Progress {
         let shown = bar.clone();
         let reveal = tokio::spawn(async move {
             tokio::time::sleep(SHOWN_AFTER).await;
-            // Draws nothing where standard error is not a terminal.
+            // Draws nothing if standard error is not a terminal.
             shown.set_draw_target(ProgressDrawTarget::stderr());
             shown.enable_steady_tick(TICK);
         });
         Progress { bar, reveal }
     }
 
-    /// How far it is.
+    /// Sets the current position.
     pub fn set(&self, position: u64) {
         self.bar.set_position(position);
     }
 
-    /// How long it is now.
+    /// Sets the total length.
     pub fn set_length(&self, length: u64) {
         self.bar.set_length(length);
     }

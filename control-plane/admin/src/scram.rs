@@ -1,4 +1,4 @@
-//! The verifier of a password, made here so that the password itself goes nowhere.
+//! Derives password verifiers locally, so that the password is never sent to the cluster.
 use aws_lc_rs::rand;
 use revoq_credentials::Verifier;
 use revoq_credentials::limits::SALT_BYTES_DEFAULT;
@@ -6,10 +6,11 @@ use revoq_proto::scram;
 
 use crate::error::Error;
 
-/// With a random salt.
+/// Derives a verifier with a random salt.
 ///
 /// # Errors
-/// [`Error::Value`] for a password that is none, and for a number of iterations that is out of range. The password is not repeated.
+/// [`Error::Value`] if the password is invalid or `iterations` is out of range. The error never contains the
+/// password.
 pub fn verifier(password: &str, iterations: u32) -> Result<Verifier, Error> {
     let mut salt = vec![0; SALT_BYTES_DEFAULT];
     rand::fill(&mut salt).map_err(|_| Error::Usage("the system gives no random numbers".to_owned()))?;

@@ -1,4 +1,4 @@
-//! Where results go: a table for people, JSON or YAML for programs.
+//! Prints results as a table, JSON or YAML.
 use std::io::Write;
 
 use clap::ValueEnum;
@@ -11,16 +11,16 @@ use crate::view::{List, View, printable};
 /// `--output`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Columns for people.
+    /// Human-readable columns.
     #[default]
     Table,
-    /// One JSON document; one a line where results stream.
+    /// One JSON document, or one per line for streamed results.
     Json,
-    /// One YAML document; several, with `---` before each, where results stream.
+    /// One YAML document, or several separated by `---` for streamed results.
     Yaml,
 }
 
-/// Standard output in the wanted format.
+/// Standard output in the selected format.
 pub struct Screen<'a> {
     out: &'a mut dyn Write,
     format: Format,
@@ -28,21 +28,21 @@ pub struct Screen<'a> {
 }
 
 impl<'a> Screen<'a> {
-    /// Everything goes to `out`.
+    /// Creates a screen that writes to `out`.
     pub fn new(out: &'a mut dyn Write, format: Format) -> Screen<'a> {
         Screen { out, format, streamed: false }
     }
 
-    /// The wanted format.
+    /// The selected format.
     #[must_use]
     pub fn format(&self) -> Format {
         self.format
     }
 
-    /// One record: every field on its line.
+    /// Prints one record, with one field per line.
     ///
     /// # Errors
-    /// [`Error::Output`], as everything here.
+    /// [`Error::Output`].
     pub fn one<V: View>(&mut self, view: &V) -> Result<(), Error> {
         match self.format {
             Format::Table => self.text(&details(view)),
@@ -50,7 +50,7 @@ impl<'a> Screen<'a> {
         }
     }
 
-    /// Records under a header line.
+    /// Prints records under a header line.
     ///
     /// # Errors
     /// [`Error::Output`].
@@ -61,7 +61,8 @@ impl<'a> Screen<'a> {
         }
     }
 
-    /// A document for programs; nothing in table format, where the caller says it in its own words.
+    /// Prints a JSON or YAML document. Prints nothing in table format, for which the caller supplies the
+    /// text.
     ///
     /// # Errors
     /// [`Error::Output`].
@@ -73,7 +74,7 @@ impl<'a> Screen<'a> {
         }
     }
 
-    /// One of many documents that arrive over time. In table format the text, which ends in a newline.
+    /// Prints one result of a stream. The table format uses `text`, which must end in a newline.
     ///
     /// # Errors
     /// [`Error::Output`].
@@ -90,7 +91,7 @@ impl<'a> Screen<'a> {
         self.out.flush().map_err(Error::Output)
     }
 
-    /// The document for programs, or this text for people.
+    /// Prints `value` as JSON or YAML, or `text` in table format.
     ///
     /// # Errors
     /// [`Error::Output`].
@@ -101,7 +102,7 @@ impl<'a> Screen<'a> {
         }
     }
 
-    /// Text as it is.
+    /// Prints text verbatim.
     ///
     /// # Errors
     /// [`Error::Output`].
@@ -110,7 +111,7 @@ impl<'a> Screen<'a> {
     }
 }
 
-/// A header and a line each; columns wide enough for their content, nothing wrapped, so that tools can cut it.
+/// Renders a header and one line per item. Cells are never wrapped, so that tools can split the columns.
 #[must_use]
 pub fn rows<V: View>(items: &[V]) -> String {
     let mut table = plain_table();
@@ -126,7 +127,7 @@ pub fn rows<V: View>(items: &[V]) -> String {
     trimmed(&table)
 }
 
-/// A line a field; empty fields are left out.
+/// Renders one line per field, omitting empty fields.
 #[must_use]
 pub fn details<V: View>(view: &V) -> String {
     let mut table = plain_table();

@@ -1,4 +1,4 @@
-//! The composition: replicas first, then brokers that join with tokens of the first replica.
+//! Starts the replicas, then the brokers, which join with tokens from the first replica.
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,30 +16,33 @@ use crate::config::ConfigFiles;
 use crate::layout::{Layout, Ports};
 use crate::secret;
 
-/// A broker is ready well within this on a busy machine: join, server certificate, snapshot, first grant.
+/// How long a broker may take to join and get its server certificate, snapshot and first lease. Generous even
+/// on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Replicas elect a leader well within this.
+/// How long the replicas may take to elect a leader.
 const LED_WITHIN: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const BUNDLE: &str = "administrator.toml";
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 
-/// What to start.
+/// The configuration of a local cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Where everything is kept; created if absent. A second start finds the first one's cluster here.
+    /// The data directory, created if missing. A later start resumes the cluster stored in it.
     pub data: PathBuf,
-    /// 1, 3 or 5.
+    /// The number of replicas: 1, 3 or 5.
     pub replicas: usize,
-    /// 0 or more.
+    /// The number of broker nodes, which may be 0.
     pub brokers: usize,
     /// How ports are chosen at the first start.
     pub ports: Ports,
-    /// Brokers listen for MQTT over plain TCP too.
+    /// Whether brokers also listen for MQTT over plain TCP.
     pub tcp: bool,
-    /// Further listeners of each broker. For port 0 one is drawn at each start: [`Broker::addresses`] tells it.
+    /// Additional listeners for each broker.
+    ///
+    /// Port 0 selects an ephemeral port at each start, which [`Broker::addresses`] reports.
     pub listeners: Vec<Listener>,
-    /// What else the nodes are told.
+    /// Configuration files for the nodes.
     pub config_files: ConfigFiles,
 }
 
@@ -62,8 +65,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts only the replicas; call [`Cluster::start_brokers`] next. With `backup`, restores the cluster from
-    /// that file. The data directory must then hold the old secret, but no cluster.
+    /// Starts only the replicas; call [`Cluster::start_brokers`] next. With `backup`, restores the cluster
+    /// from that file. The data directory must then hold the old secret, but no cluster.
     pub async fn start_control_plane(options: Options, backup: Option<PathBuf>) -> Result<Cluster> {
         ensure!([1, 3, 5].contains(&options.replicas), "replicas: {} is not 1, 3 or 5", options.replicas);
         let layout = Layout::load_or_draw(
@@ -97,7 +100,9 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts all brokers, and waits until they are ready. They cannot be while [`Cluster::awaits_replay`].
+    /// Starts all brokers, and waits until they are ready.
+    ///
+    /// Brokers cannot become ready while [`Cluster::awaits_replay`] is true.
     pub async fn start_brokers(&mut self) -> Result<()> {
         for n in 0..self.options.brokers {
             self.start_broker(n).await?;
@@ -114,7 +119,8 @@ impl Cluster {
     /// Writes the first administrator's bundle, with all replicas as endpoints.
     fn write_bundle(&self) -> Result<()> {
         let path = self.options.data.join(BUNDLE);
-        // A backup has no administrator's key, so a restored cluster has only a bundle that the operator kept.
+        // A backup has no administrator's key, so a restored cluster has only a bundle that the operator
+        // kept.
         let sources = [self.replica_folder(0).join(BUNDLE), path.clone()];
         let Some(first) = sources.iter().find(|source| source.exists()) else { return Ok(()) };
         let text = std::fs::read_to_string(first).with_context(|| format!("reading {}", first.display()))?;
@@ -125,7 +131,7 @@ impl Cluster {
         });
         bundle.insert("endpoints".to_owned(), toml::Value::Array(endpoints.collect::<Result<_>>()?));
         let mut options = std::fs::OpenOptions::new();
-        // It holds a private key.
+        // The bundle contains a private key.
         let mut file = options
             .write(true)
             .create(true)
@@ -137,8 +143,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Those that have started before can only elect a leader together, so they start side by side; new ones join one
-    /// after the other.
+    /// Starts existing replicas concurrently, because they need each other to elect a leader. New replicas
+    /// then join one at a time.
     async fn start_replicas(&mut self) -> Result<()> {
         let (known, new): (Vec<usize>, Vec<usize>) =
             (0..self.options.replicas).partition(|n| self.replica_folder(*n).exists());
@@ -157,7 +163,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts replica `n` (from 0), which is not running: from its folder, or by joining the others.
+    /// Starts the stopped replica `n` (zero-based) from its data directory, or joins it to the cluster.
     pub async fn start_replica(&mut self, n: usize) -> Result<()> {
         ensure!(self.replicas[n].is_none(), "replica {} is running", n + 1);
         let mut config = self.replica_config(n)?;
@@ -178,7 +184,9 @@ impl Cluster {
         self.replicas[n] = Some(replica);
     }
 
-    /// Starts broker `n` (from 0), which is not running. It joins anew; wait for it with [`Cluster::wait_ready`].
+    /// Starts the stopped broker `n` (zero-based), which joins the cluster again.
+    ///
+    /// Wait for it with [`Cluster::wait_ready`].
     pub async fn start_broker(&mut self, n: usize) -> Result<()> {
         ensure!(self.brokers[n].is_none(), "broker {} is running", n + 1);
         let mut config = self.options.config_files.broker(self.layout.brokers[n])?;
@@ -201,21 +209,23 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops replica `n` in order: it hands over leadership first.
+    /// Stops replica `n` gracefully, transferring leadership first.
     pub async fn stop_replica(&mut self, n: usize) {
         if let Some(replica) = self.replicas[n].take() {
             Box::pin(replica.shutdown()).await;
         }
     }
 
-    /// Stops broker `n` in order: it tells its clients.
+    /// Stops broker `n` gracefully, notifying its clients.
     pub async fn stop_broker(&mut self, n: usize) {
         if let Some(broker) = self.brokers[n].take() {
             Box::pin(broker.shutdown()).await;
         }
     }
 
-    /// Waits until a replica has stopped by itself: which, from 0, and why. Stop it then, which releases its files.
+    /// Waits until a replica fails, and returns its index and error.
+    ///
+    /// Call [`Cluster::stop_replica`] afterwards to release its files.
     pub async fn failed(&self) -> (usize, revoq_control::Error) {
         let running =
             self.replicas.iter().enumerate().filter_map(|(n, replica)| Some((n, replica.as_ref()?)));
@@ -230,7 +240,7 @@ impl Cluster {
         .await
     }
 
-    /// Whether any replica runs.
+    /// Whether any replica is running.
     #[must_use]
     pub fn has_replicas(&self) -> bool {
         self.replicas.iter().any(Option::is_some)
@@ -246,18 +256,18 @@ impl Cluster {
         }
     }
 
-    /// The addresses of all parts, running or not.
+    /// The addresses of all nodes, running or not.
     #[must_use]
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
 
-    /// Running replica `n`, from 0.
+    /// Returns replica `n` (zero-based), which must be running.
     pub fn replica(&self, n: usize) -> Result<&Replica> {
         self.replicas[n].as_ref().with_context(|| format!("replica {} is not running", n + 1))
     }
 
-    /// Running broker `n`, from 0.
+    /// Returns broker `n` (zero-based), which must be running.
     pub fn broker(&self, n: usize) -> Result<&Broker> {
         self.brokers[n].as_ref().with_context(|| format!("broker {} is not running", n + 1))
     }
@@ -267,14 +277,14 @@ impl Cluster {
         self.brokers.iter().flatten()
     }
 
-    /// The first administrator's bundle, which names all replicas.
+    /// The path of the first administrator's bundle, which lists all replicas.
     pub fn bundle_path(&self) -> Result<PathBuf> {
         let path = self.options.data.join(BUNDLE);
         ensure!(path.is_file(), "{} is not there: it is written at the first start", path.display());
         Ok(path)
     }
 
-    /// A token for one node. Replicas that were just started elect their leader first.
+    /// Creates a single-use join token, retrying while newly started replicas elect a leader.
     async fn token(&self, kind: NodeKind) -> Result<String> {
         let replica = self.any_replica()?;
         let started = Instant::now();
@@ -296,7 +306,7 @@ impl Cluster {
         }
     }
 
-    /// The data directory of replica `n`, from 0. `revoqctl` accepts it as a context.
+    /// The data directory of replica `n` (zero-based). `revoqctl` accepts it as a context.
     #[must_use]
     pub fn replica_folder(&self, n: usize) -> PathBuf {
         self.options.data.join(format!("replica-{}", n + 1))
@@ -312,7 +322,7 @@ impl Cluster {
     }
 }
 
-/// How this process reaches what listens on `address`.
+/// Returns the address at which to connect to a listener, replacing a wildcard with loopback.
 fn reached_at(address: SocketAddr) -> SocketAddr {
     match address {
         SocketAddr::V4(address) if address.ip().is_unspecified() => {

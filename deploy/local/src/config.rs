@@ -1,4 +1,4 @@
-//! The configuration files of the two programs, and what this one decides itself.
+//! Merges the broker and replica configuration files with the values that `revoq-local` sets itself.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -9,17 +9,18 @@ use revoq_broker::ListenerKind;
 
 use crate::layout::{BrokerAddresses, Layout, ReplicaAddresses};
 
-/// Files that say more of the nodes than [`crate::Options`] do.
+/// Configuration files for node options that [`crate::Options`] does not cover.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigFiles {
-    /// For every broker, as `revoq-broker` reads it.
+    /// A `revoq-broker` configuration file, applied to every broker.
     pub broker: Option<PathBuf>,
-    /// For every replica, as `revoq-control` reads it.
+    /// A `revoq-control` configuration file, applied to every replica.
     pub control: Option<PathBuf>,
 }
 
 impl ConfigFiles {
-    /// What the file says over these addresses; without what makes it one node among others.
+    /// Builds a broker's configuration from `addresses`, overridden by the file. Rejects keys that
+    /// `revoq-local` sets itself, such as the node's name.
     pub(crate) fn broker(&self, addresses: BrokerAddresses) -> Result<revoq_broker::Config> {
         let mut config = revoq_broker::Config {
             tls_listen: vec![addresses.tls],
@@ -40,7 +41,7 @@ impl ConfigFiles {
         Ok(config)
     }
 
-    /// As [`ConfigFiles::broker`], for a replica.
+    /// Like [`ConfigFiles::broker`], but for a replica.
     pub(crate) fn replica(&self, addresses: ReplicaAddresses) -> Result<revoq_control::Config> {
         let mut config = revoq_control::Config::new("", "");
         config.listen = addresses.grpc;
@@ -55,7 +56,7 @@ impl ConfigFiles {
         Ok(config)
     }
 
-    /// Refuses files by which two nodes would have the same address.
+    /// Rejects files that would give two listeners the same address.
     pub(crate) fn check(&self, layout: &Layout) -> Result<()> {
         let mut taken = BTreeSet::new();
         let mut take = |address: SocketAddr, is_udp: bool| {

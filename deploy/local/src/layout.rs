@@ -1,4 +1,4 @@
-//! Which address each part listens on, kept in `local.toml`.
+//! The listen addresses of all nodes, stored in `local.toml`.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher as _;
@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 /// How ports are chosen at the first start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ports {
-    /// Well-known ones: brokers at 8883, 8884 …; replicas' gRPC at 7400, 7401 …, console at 7420 … and HTTP at 7440 …; brokers' HTTP at
-    /// 7480 …; plain TCP, where wanted, at 1883 ….
+    /// The default ports, incremented for each node.
+    ///
+    /// Brokers start at 8883 (TLS), 1883 (plain TCP, if enabled) and 7480 (HTTP). Replicas start at 7400
+    /// (gRPC), 7420 (console) and 7440 (HTTP).
     WellKnown,
-    /// Free ones below those that the system gives to outgoing connections, which could take a port between the stop
-    /// and the next start of who listens there.
+    /// Free ports below the ephemeral range, so that an outgoing connection cannot take a port while its node
+    /// restarts.
     Free,
 }
 
@@ -26,7 +28,7 @@ pub struct ReplicaAddresses {
     pub grpc: SocketAddr,
     /// Health, metrics, root certificates.
     pub http: SocketAddr,
-    /// The web console and the REST API. Release 0.1.0 kept none.
+    /// The web console and the REST API. Absent in layouts written by release 0.1.0.
     pub console: Option<SocketAddr>,
 }
 
@@ -35,7 +37,7 @@ pub struct ReplicaAddresses {
 pub struct BrokerAddresses {
     /// MQTT over TLS.
     pub tls: SocketAddr,
-    /// MQTT over TCP, where wanted.
+    /// MQTT over TCP, if enabled.
     pub tcp: Option<SocketAddr>,
     /// Health and metrics.
     pub http: SocketAddr,
@@ -44,17 +46,19 @@ pub struct BrokerAddresses {
 /// All addresses of a local cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
-    /// In the order of their start.
+    /// The replicas, in start order.
     pub replicas: Vec<ReplicaAddresses>,
-    /// In the order of their start.
+    /// The brokers, in start order.
     pub brokers: Vec<BrokerAddresses>,
 }
 
 const FILE: &str = "local.toml";
 
 impl Layout {
-    /// The layout kept in `data`, or a new one, which is kept there from now on. A kept layout must have as many replicas
-    /// as are asked for, since they are members of a Raft group; brokers come and go.
+    /// Loads the layout stored in `data`, or creates and stores a new one.
+    ///
+    /// The number of replicas must match a stored layout, because they form a Raft group. The number of
+    /// brokers may change.
     pub fn load_or_draw(
         data: &Path,
         ports: Ports,
@@ -112,12 +116,12 @@ impl Layout {
     }
 }
 
-/// Where free ports are drawn from: blocks in the range that Linux leaves to listeners by default.
+/// The range of free ports to choose from, below Linux's default ephemeral range.
 const FREE: std::ops::Range<u16> = 12_000..32_000;
-/// Ports that one layout draws next to each other, so that two that draw at a time rarely meet.
+/// The number of consecutive ports per layout, so that concurrently created layouts rarely collide.
 const BLOCK: u16 = 40;
 
-/// Draws addresses.
+/// Allocates addresses.
 struct Draw {
     ports: Ports,
     next: u16,
@@ -125,7 +129,7 @@ struct Draw {
 
 impl Draw {
     fn new(ports: Ports) -> Draw {
-        // Any start will do, as long as processes that start together differ.
+        // Any starting block works, as long as concurrent processes tend to choose different ones.
         let random = RandomState::new().hash_one(std::process::id());
         let blocks = (FREE.end - FREE.start) / BLOCK;
         let block = u16::try_from(random % u64::from(blocks)).expect("there are fewer blocks than ports");
@@ -139,7 +143,7 @@ impl Draw {
         }
     }
 
-    /// The next port that nobody listens on.
+    /// Returns the next port that can be bound.
     fn free(&mut self) -> Result<SocketAddr> {
         for _ in FREE {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, self.next));

@@ -13,17 +13,17 @@ use tokio::signal::unix::{SignalKind, signal};
 /// How often a restored cluster is checked for the end of the replay.
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Replicas and brokers of Revoq in one process on loopback.
+/// Run a Revoq cluster of replicas and broker nodes in one process, on loopback.
 #[derive(Parser)]
 #[command(name = "revoq-local", version)]
 struct Arguments {
     /// The data directory.
     #[arg(long, env = "REVOQ_LOCAL_DATA", default_value = "revoq-data")]
     data: PathBuf,
-    /// Replicas of the control plane: 1, 3 or 5.
+    /// The number of control plane replicas: 1, 3 or 5.
     #[arg(long, default_value_t = 1)]
     replicas: usize,
-    /// Broker nodes.
+    /// The number of broker nodes.
     #[arg(long, default_value_t = 1)]
     brokers: usize,
     /// Pick free ports instead of 8883 and the other defaults.
@@ -33,11 +33,11 @@ struct Arguments {
     /// `revoqctl setting set client_certificate optional`.
     #[arg(long)]
     tcp: bool,
-    /// Configuration file of `revoq-broker` (TOML), read by every broker: listeners, limits and all else but names and what it
-    /// takes to join.
+    /// A `revoq-broker` configuration file (TOML) for every broker. It can set listeners, limits and other
+    /// options, but not node names or join options.
     #[arg(long, value_name = "FILE")]
     broker_config: Option<PathBuf>,
-    /// Configuration file of `revoq-control` (TOML), read by every replica.
+    /// A `revoq-control` configuration file (TOML) for every replica.
     #[arg(long, value_name = "FILE")]
     control_config: Option<PathBuf>,
     /// Restore the cluster from this backup. The data directory must hold the old `secret`, but no cluster.
@@ -133,7 +133,7 @@ fn serves_without_tls(cluster: &Cluster) -> bool {
     kinds.any(|kind| matches!(kind, ListenerKind::Tcp | ListenerKind::WebSocket))
 }
 
-/// A line for each listener, and the administrator's bundle.
+/// Formats one line for each listener, and one for the administrator's context.
 fn summary(cluster: &Cluster) -> Result<String> {
     let mut text = String::new();
     for replica in &cluster.layout().replicas {

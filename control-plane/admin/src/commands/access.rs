@@ -1,4 +1,4 @@
-//! `revoqctl access`: programs that use the API over HTTP.
+//! `revoqctl access`: API tokens for the REST API.
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -13,36 +13,36 @@ use crate::error::Error;
 use crate::parse;
 use crate::view::{AccessCreated, Administrator, List};
 
-/// Programs that use the API over HTTP
+/// Manage API tokens for the REST API
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Let a program in, with a token that is shown this once
+    /// Create an API token, which is shown only once
     ///
-    /// With --tenant the token is bound to that tenant; otherwise it has the same reach as you.
+    /// With --tenant, the token is bound to that tenant; otherwise it has the same scope as you.
     Create(CreateArgs),
-    /// List the programs
+    /// List API tokens
     List,
-    /// Remove a program: its token is refused from then on
+    /// Remove an API token, so that it is no longer accepted
     Remove {
-        /// Its name
+        /// The name of the API token
         name: AdministratorName,
     },
 }
 
-/// `access create`.
+/// The arguments of `access create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// Its name
+    /// The name of the API token
     name: AdministratorName,
-    /// What it may do
+    /// The role to grant
     #[arg(long, value_enum)]
     role: Role,
-    /// For how long, at most a year [default: 90d]
+    /// How long the token is valid, at most one year [default: 90d]
     #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
     ttl: Option<Duration>,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`].
@@ -58,7 +58,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     }
 }
 
-/// Removes an API token, and never a person of the same name.
+/// Removes an API token, and never an administrator of the same name.
 async fn remove(app: &mut App<'_>, name: &AdministratorName) -> Result<(), Error> {
     let mut tokens = administrator::all(app).await?.administrators;
     let namesakes = tokens.iter().filter(|one| one.name == name.as_str()).count();
@@ -68,7 +68,7 @@ async fn remove(app: &mut App<'_>, name: &AdministratorName) -> Result<(), Error
             let remedy = "`revoqctl access list` shows them";
             return Err(Error::NotFound { what: "program", value: name.to_string(), remedy });
         }
-        // Without its tenant, the name could mean a cluster-wide person.
+        // Without its tenant, the name could refer to a cluster-wide administrator.
         [only] if namesakes > 1 => app.api()?.limited_to(only.tenant.parse().ok()),
         [_] => app.api()?,
         several if several.iter().any(|token| token.tenant.is_empty()) => app.api()?,

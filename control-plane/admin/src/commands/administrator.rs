@@ -1,4 +1,4 @@
-//! `revoqctl administrator`: who may use the API.
+//! `revoqctl administrator`: administrators and their certificates.
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,49 +17,50 @@ use crate::files;
 use crate::parse;
 use crate::view::{Administrator, Change, List};
 
-/// Who may administer the cluster
+/// Manage administrators
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Issue a certificate to an administrator, as a bundle that `revoqctl --context` takes
+    /// Issue an administrator certificate, as a bundle for `revoqctl --context`
     ///
-    /// With --tenant the administrator is bound to that tenant; otherwise it has the same reach as you.
+    /// With --tenant, the administrator is bound to that tenant; otherwise they have the same scope as you.
     Issue(IssueArgs),
     /// List the administrators
     List,
-    /// Remove an administrator: its certificate is refused from then on
+    /// Remove an administrator, so that their certificate is no longer accepted
     Remove {
-        /// Its name
+        /// The administrator's name
         name: AdministratorName,
     },
 }
 
-/// `administrator issue`.
+/// The arguments of `administrator issue`.
 #[derive(Debug, Args)]
 pub struct IssueArgs {
-    /// Its name
+    /// The administrator's name
     pub name: AdministratorName,
-    /// What it may do
+    /// The role to grant
     #[arg(long, value_enum)]
     pub role: Role,
-    /// For how long [default: the control plane's]
+    /// How long the certificate is valid [default: chosen by the control plane]
     #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
     pub ttl: Option<Duration>,
     /// Write the bundle to a new file that only you can read, instead of printing it
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// For a key of its own: the signing request, PEM or DER; the certificate is then what comes out
+    /// Sign this certificate signing request (PEM or DER), and output only the certificate
     #[arg(long, value_name = "FILE")]
     pub csr: Option<PathBuf>,
 }
 
-/// What an administrator may do.
+/// The role of an administrator or API token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Role {
-    /// Everything.
+    /// Full access.
     Administrator,
-    /// Everything about credentials and sessions; not nodes, administrators, authorities, tenants, policies, settings.
+    /// Manage credentials and sessions, but not nodes, administrators, authorities, tenants, policies or
+    /// settings.
     Operator,
-    /// Reads only.
+    /// Read-only access.
     Auditor,
 }
 
@@ -84,7 +85,7 @@ struct Issued {
     file: Option<PathBuf>,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`].
@@ -118,7 +119,7 @@ pub(super) async fn remove(app: &mut App<'_>, api: &Api, name: &AdministratorNam
 
 async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<(), Error> {
     if let Some(path) = arguments.out.as_deref().filter(|path| path.exists()) {
-        // Found out now: afterwards the key would be lost.
+        // Check before issuing, because the key is lost if it cannot be written.
         return Err(Error::file("write", path)(std::io::ErrorKind::AlreadyExists.into()));
     }
     let csr = match &arguments.csr {

@@ -14,36 +14,36 @@ use crate::parse::{self, Target};
 /// `--limit`.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct LimitArg {
-    /// List at most this many [default: all]
+    /// List at most this many entries [default: all]
     #[arg(long, value_name = "COUNT")]
     pub limit: Option<usize>,
 }
 
-/// One certificate, by whatever the administrator has at hand.
+/// The arguments that identify one certificate.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Which certificate")]
 pub struct CertificateArgs {
-    /// Its id, its SHA-256 fingerprint, or a PEM or DER file that holds it
+    /// The certificate's id or SHA-256 fingerprint, or a PEM or DER file that contains it
     #[arg(value_name = "CERTIFICATE")]
     pub certificate: Option<String>,
-    /// Its id: 32 hexadecimal digits
+    /// The certificate's id: 32 hexadecimal digits
     #[arg(long)]
     pub id: Option<CertificateId>,
-    /// The SHA-256 of its DER: 64 hexadecimal digits, colons allowed
+    /// The certificate's SHA-256 fingerprint: 64 hexadecimal digits, colons allowed
     #[arg(long)]
     pub fingerprint: Option<Fingerprint>,
-    /// Its serial number, as openssl, certutil or a browser prints it; with --issuer. Write 0x10 for hexadecimal digits
-    /// that could be decimal too
+    /// The serial number, as openssl, certutil or a browser prints it; requires --issuer. Prefix a
+    /// hexadecimal number with 0x if it could be read as decimal
     #[arg(long, requires = "issuer")]
     pub serial: Option<SerialText>,
-    /// Its issuer: a distinguished name, or the file of the issuer's certificate, which tells authorities of one name apart;
-    /// with --serial
+    /// The issuer's distinguished name, or its certificate file, which distinguishes authorities with the
+    /// same name; requires --serial
     #[arg(long, requires = "serial", value_name = "NAME|FILE")]
     pub issuer: Option<String>,
 }
 
 impl CertificateArgs {
-    /// Every choice that was made.
+    /// Returns one target for each selector on the command line.
     fn choices(&self) -> Result<Vec<Target>, Error> {
         let mut choices = Vec::new();
         if let Some(text) = &self.certificate {
@@ -57,10 +57,10 @@ impl CertificateArgs {
         Ok(choices)
     }
 
-    /// The certificate that is named.
+    /// Returns the selected certificate.
     ///
     /// # Errors
-    /// [`Error::Usage`] when none is, or more than one.
+    /// [`Error::Usage`] unless exactly one selector is given.
     pub fn target(&self) -> Result<Target, Error> {
         one_of(self.choices()?, "CERTIFICATE, --id, --fingerprint, --serial with --issuer")?.ok_or_else(
             || {
@@ -73,13 +73,13 @@ impl CertificateArgs {
     }
 }
 
-/// One certificate or many.
+/// The arguments that select one or more certificates.
 #[derive(Clone, Debug, Args)]
 pub struct SelectorArgs {
-    /// One.
+    /// Selectors of a single certificate.
     #[command(flatten)]
     pub one: CertificateArgs,
-    /// Many.
+    /// Selectors of multiple certificates.
     #[command(flatten)]
     pub many: ManyArgs,
 }
@@ -88,19 +88,21 @@ pub struct SelectorArgs {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Which certificates")]
 pub struct ManyArgs {
-    /// The device, and with it all its credentials
+    /// Select this device, including all its credentials
     #[arg(long)]
     pub device: Option<DeviceName>,
-    /// The credentials of the devices that carry this label
+    /// Select the credentials of devices with this label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
     pub label: Option<(LabelKey, LabelValue)>,
-    /// The authority, and with it all that it issued; with --issued-before: the certificates of this authority
+    /// Select this authority, including every certificate it issued; with --issued-before, select only its
+    /// certificates
     #[arg(long)]
     pub authority: Option<AuthorityName>,
-    /// The whole tenant, and with it everything in it
+    /// Select the whole tenant, including everything in it
     #[arg(long)]
     pub tenant_all: bool,
-    /// The certificates issued or registered before a time: 2026-03-01, 2026-03-01T12:00:00Z, "90m ago", now
+    /// Select certificates issued or registered before this time: 2026-03-01, 2026-03-01T12:00:00Z, "90m
+    /// ago", now
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub issued_before: Option<Millis>,
 }
@@ -110,10 +112,10 @@ fn time(text: &str) -> Result<Millis, String> {
 }
 
 impl SelectorArgs {
-    /// What is selected; none where no flag is given.
+    /// Returns the selected target, or `None` if no selector is given.
     ///
     /// # Errors
-    /// [`Error::Usage`] for flags that don't go together.
+    /// [`Error::Usage`] if the selectors conflict.
     pub async fn optional(&self, app: &App<'_>) -> Result<Option<Target>, Error> {
         // Usage errors come first, and need no connection.
         match self.within(&app.global().tenant.clone().unwrap_or_default())? {
@@ -132,10 +134,10 @@ impl SelectorArgs {
         )
     }
 
-    /// What is selected.
+    /// Returns the selected target.
     ///
     /// # Errors
-    /// [`Error::Usage`] when nothing is, or too much.
+    /// [`Error::Usage`] unless exactly one selector is given.
     pub async fn target(&self, app: &App<'_>) -> Result<Target, Error> {
         self.optional(app).await?.ok_or_else(|| {
             let flags = "CERTIFICATE, --id, --fingerprint, --serial with --issuer, --device, --label, --authority, \
@@ -180,7 +182,7 @@ fn one_of(mut choices: Vec<Target>, flags: &str) -> Result<Option<Target>, Error
     Ok(choices.pop())
 }
 
-/// A time to live for the wire, in milliseconds; none is 0, the server's default.
+/// Converts a time to live to milliseconds. `None` becomes 0, which selects the server's default.
 #[must_use]
 pub fn ttl_ms(ttl: Option<Duration>) -> u64 {
     ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))

@@ -1,4 +1,4 @@
-//! `revoqctl audit`: who did what, and proof that the log is whole.
+//! `revoqctl audit`: lists, verifies and replays the audit log.
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -19,37 +19,37 @@ use crate::view::{AuditEntry, List, hex};
 
 const PAGE_SIZE: u32 = 1_000;
 
-/// The audit log: a chain of hashes over everything that was asked for
+/// List, verify and replay the hash-chained audit log
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// List entries, oldest first; --output json is also the export that `audit verify` reads
+    /// List entries, oldest first; --output json produces the export that `audit verify` reads
     List(ListArgs),
-    /// Verify the hashes of the whole log, or of exported files, offline
+    /// Verify the hash chain of the cluster's audit log, or of exported files offline
     Verify(VerifyArgs),
-    /// Tell a cluster that was restored from a backup what the lost one did after that; then it lets devices in
+    /// Replay the changes made after a backup on a restored cluster, and open it to devices
     Replay(Replay),
 }
 
-/// `audit list`.
+/// The arguments of `audit list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Only entries with a number above this [default: those that make it the last 50]
+    /// List only entries after this number [default: the newest entries]
     #[arg(long, value_name = "NUMBER")]
     pub after: Option<u64>,
     /// List at most this many
     #[arg(long, default_value_t = 50, value_name = "COUNT", value_parser = parse::number(1_u64, None))]
     pub limit: u64,
-    /// List all, from the first
+    /// List all entries
     #[arg(long, conflicts_with_all = ["after", "limit"])]
     pub all: bool,
 }
 
-/// `audit verify`.
+/// The arguments of `audit verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// Exports of `audit list --output json`, in order; without any, the log of the cluster
+    /// Exports from `audit list --output json`, in order; if omitted, the cluster's log is verified
     pub files: Vec<PathBuf>,
-    /// The hash of the last entry, as it was noted earlier: shows that nothing was cut off at the end
+    /// The previously recorded hash of the last entry, to detect truncation
     #[arg(long, value_name = "HASH")]
     pub expect_last: Option<String>,
 }
@@ -62,7 +62,7 @@ pub(super) struct Verified {
     pub(super) last_hash: String,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Audit`].
@@ -100,7 +100,7 @@ async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
     app.screen.list(&list)
 }
 
-/// The log, or what of it is about one tenant.
+/// The audit log, optionally filtered by tenant.
 struct Log<'a> {
     api: &'a Api,
     tenant: Option<&'a TenantName>,
@@ -114,7 +114,7 @@ impl Log<'_> {
         self.api.read(request, call).await
     }
 
-    /// The first entries after a number.
+    /// Returns the first `limit` entries with a number above `after`.
     async fn after(
         &self,
         mut after: u64,
@@ -126,7 +126,7 @@ impl Log<'_> {
             let wanted = (limit - list.items.len() as u64).min(PAGE_SIZE.into());
             let page = self.page(after, u32::try_from(wanted).expect("at most a page")).await?;
             list.revision = Some(page.revision);
-            // A replica of release 0.1.0 does not say how far it looked.
+            // A replica of release 0.1.0 does not report how far it scanned.
             let until = page.entries.last().map_or(page.until, |newest| page.until.max(newest.number));
             list.items.extend(page.entries.into_iter().map(AuditEntry::from));
             progress.set(list.items.len() as u64);
@@ -138,7 +138,8 @@ impl Log<'_> {
         Ok(list)
     }
 
-    /// The last entries. Those about one tenant may lie far apart: it looks further and further back.
+    /// Returns the last `limit` entries. A tenant's entries may be sparse, so the search window grows until
+    /// it holds enough.
     async fn newest(&self, limit: u64, progress: &Progress) -> Result<List<AuditEntry>, Error> {
         let last = self.page(u64::MAX - 1, 1).await?.last;
         let mut back = limit;
@@ -184,7 +185,7 @@ async fn verify_live(api: &Api, chain: &mut Chain) -> Result<(), Error> {
     }
 }
 
-/// Entries that follow from each other.
+/// Verifies the hash chain of consecutive entries.
 #[derive(Default)]
 pub(super) struct Chain {
     verifier: Verifier,
@@ -208,7 +209,7 @@ impl Chain {
         read_export(path)?.into_iter().try_for_each(|entry| self.add(entry, &place))
     }
 
-    /// The cluster's own log starts at 1: a later start means that its beginning is gone.
+    /// Checks that the log starts at entry 1. A later start means that entries were removed.
     fn demand_first(&self, place: &str) -> Result<(), Error> {
         match self.first {
             Some(first) if first != 1 => {

@@ -1,4 +1,4 @@
-//! Exports, whole and tampered with.
+//! Tests the verification of intact and tampered exports.
 use std::path::PathBuf;
 
 use revoq_credentials::audit::{GENESIS, hash};

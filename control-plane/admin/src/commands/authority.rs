@@ -1,4 +1,4 @@
-//! `revoqctl authority`: who issues device certificates.
+//! `revoqctl authority`: device authorities.
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -20,111 +20,112 @@ use crate::parse;
 use crate::screen::details;
 use crate::view::{Authority, AuthorityCreated, Change, List, plural};
 
-/// Authorities: those that we issue device certificates with, and external ones that we trust
+/// Manage the authorities that sign device certificates, including external ones
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create an authority with a key of its own
+    /// Create an authority with a new key
     Create(CreateArgs),
-    /// Trust an external authority: registered certificates that it signed fall with it
+    /// Trust an external authority
     ///
-    /// Suspending, revoking or deleting it refuses every registered certificate that it signed, and cuts their sessions. Its
-    /// devices are let in once their certificates are registered: with `revoqctl certificate register`, or, with
-    /// --registration, when they first connect.
+    /// Its devices can connect once their certificates are registered, either with
+    /// `revoqctl certificate register` or, with --registration, on first connection. Suspending, revoking or
+    /// deleting the authority rejects every registered certificate that it signed, and cuts their sessions.
     Trust(TrustArgs),
-    /// Change who registers the certificates of an external authority
+    /// Change how an external authority's certificates are registered
     ///
-    /// What you leave out of --device-name and --label stays as it is. Devices that are there keep their names and labels.
+    /// If you omit --device-name or --label, its current value is kept. Existing devices keep their names and
+    /// labels.
     Registration(RegistrationArgs),
     /// List the authorities of a tenant
     List,
     /// Show an authority
     Show(NameArgs),
-    /// Print an authority's certificate, PEM: what devices and servers need to trust
+    /// Print an authority's certificate as PEM, for devices and servers to trust
     Root {
-        /// Which.
+        /// The target of the command.
         #[command(flatten)]
         name: NameArgs,
-        /// Write it to a new file instead
+        /// Write the certificate to a new file instead of printing it
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Refuse everything that an authority issued until it is reactivated, and cut those sessions
+    /// Reject an authority's certificates until it is reactivated, and cut their sessions
     Suspend(Named<TransitionArgs>),
     /// Undo a suspension
     Reactivate(Named<TransitionArgs>),
-    /// Refuse everything that an authority issued for ever, and cut those sessions
+    /// Permanently reject an authority's certificates, and cut their sessions
     Revoke(Named<RevocationArgs>),
-    /// Remove an authority; what it issued is not accepted any more
+    /// Delete an authority; its certificates are no longer accepted
     Delete(Named<TransitionArgs>),
 }
 
-/// An authority.
+/// The argument that names an authority.
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// Its name
+    /// The authority's name
     pub name: AuthorityName,
 }
 
-/// `authority create`.
+/// The arguments of `authority create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// Which.
+    /// The target of the command.
     #[command(flatten)]
     pub name: NameArgs,
-    /// The common name in its subject [default: its name]
+    /// The subject's common name [default: the authority's name]
     #[arg(long, default_value = "", hide_default_value = true)]
     pub common_name: String,
-    /// How long it is valid [default: ten years]
+    /// How long the authority is valid [default: ten years]
     #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
     pub ttl: Option<Duration>,
 }
 
-/// `authority trust`.
+/// The arguments of `authority trust`.
 #[derive(Debug, Args)]
 pub struct TrustArgs {
-    /// Which.
+    /// The target of the command.
     #[command(flatten)]
     pub name: NameArgs,
-    /// Its certificate, PEM or DER, and no other in the same file
+    /// A PEM or DER file that contains only the authority's certificate
     #[arg(long, value_name = "FILE")]
     pub certificate: PathBuf,
-    /// Who registers its certificates
+    /// How the authority's certificates are registered
     #[arg(long, value_enum, default_value_t)]
     pub registration: Registration,
-    /// What devices are called.
+    /// Templates for device names and labels.
     #[command(flatten)]
     pub naming: NamingArgs,
 }
 
-/// `authority registration`.
+/// The arguments of `authority registration`.
 #[derive(Debug, Args)]
 pub struct RegistrationArgs {
-    /// Which.
+    /// The target of the command.
     #[command(flatten)]
     pub name: NameArgs,
-    /// Who registers its certificates
+    /// How the authority's certificates are registered
     #[arg(value_enum)]
     pub registration: Registration,
-    /// What devices are called.
+    /// Templates for device names and labels.
     #[command(flatten)]
     pub naming: NamingArgs,
-    /// How long.
+    /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// An authority and how.
+/// An authority's name, and the options of a transition.
 #[derive(Debug, Args)]
 pub struct Named<A: Args> {
-    /// Which.
+    /// The target of the command.
     #[command(flatten)]
     pub name: NameArgs,
-    /// How.
+    /// The options of the transition.
     #[command(flatten)]
     pub how: A,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`], and those of [`transition::run`].
@@ -192,7 +193,7 @@ async fn trust(app: &mut App<'_>, arguments: TrustArgs) -> Result<(), Error> {
     })
 }
 
-/// When an external authority's devices are let in.
+/// Describes when an external authority's devices are accepted.
 fn let_in(registration: Registration) -> &'static str {
     match registration {
         Registration::Required => {

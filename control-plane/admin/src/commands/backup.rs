@@ -256,7 +256,8 @@ impl Folder<'_> {
         }
     }
 
-    /// Rejects exports of another audit log. A restored cluster's log continues from the backup, not from the lost log.
+    /// Rejects exports of another audit log. A restored cluster's log continues from the backup, not from the
+    /// lost log.
     async fn check_continues(&self, export: &Export) -> Result<(), Error> {
         let exported = read_export(&export.path)?.pop().map(|entry| entry.hash);
         let page = self.source.audit(export.last - 1).await?;
@@ -329,7 +330,7 @@ pub(super) fn read_exports(paths: &[PathBuf]) -> Result<Vec<AuditEntry>, Error> 
     Ok(entries)
 }
 
-/// The entries of a file that `audit list --output json` wrote.
+/// Reads the entries of a file that `audit list --output json` wrote.
 pub(super) fn read_export(path: &Path) -> Result<Vec<AuditEntry>, Error> {
     let content = files::read_export(path)?;
     let text = revoq_proto::input::text(&content).map_err(Error::file("read", path))?;

@@ -1,4 +1,4 @@
-//! `revoqctl certificate`: what devices authenticate with.
+//! `revoqctl certificate`: device certificates.
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -18,16 +18,16 @@ use crate::parse::Target;
 use crate::screen::rows;
 use crate::view::{Certificate, Explanation, List};
 
-/// Certificates: what devices authenticate with
+/// Manage device certificates
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Issue a certificate with a new key, which is shown once and stored nowhere
     Issue(IssueArgs),
-    /// Issue a certificate for a key of the device's own, from a signing request
+    /// Issue a certificate for the device's own key, from a certificate signing request
     Sign(SignArgs),
-    /// Accept a certificate as it is: self-signed, CA:TRUE and X.509 v1 included
+    /// Register an existing certificate, even a self-signed, CA:TRUE or X.509 v1 one
     Register {
-        /// The device; created where it does not exist
+        /// The device; created if it does not exist
         device: DeviceName,
         /// The certificate, PEM or DER
         #[arg(value_name = "FILE")]
@@ -37,47 +37,47 @@ pub enum Command {
     List(ListArgs),
     /// Show a certificate
     Show(CertificateArgs),
-    /// Say whether a broker would let it in now, and why or why not
+    /// Explain whether a broker node would accept a certificate now, and why
     Explain(SelectorArgs),
-    /// Refuse certificates until they are reactivated, and cut their sessions
+    /// Reject certificates until they are reactivated, and cut their sessions
     Suspend(Selected<TransitionArgs>),
     /// Undo a suspension
     Reactivate(Selected<TransitionArgs>),
-    /// Refuse certificates for ever, and cut their sessions
+    /// Permanently reject certificates, and cut their sessions
     Revoke(Selected<RevocationArgs>),
-    /// Remove certificates; those that an authority issued stay refused until they expire
+    /// Delete certificates; those that an authority issued are still rejected until they expire
     Delete(Selected<TransitionArgs>),
 }
 
-/// `certificate list`.
+/// The arguments of `certificate list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Only those of this device
+    /// List only this device's certificates
     #[arg(long)]
     pub device: Option<DeviceName>,
-    /// Only those of this authority
+    /// List only this authority's certificates
     #[arg(long)]
     pub authority: Option<AuthorityName>,
-    /// Only those whose own state this is, whatever their device, authority or tenant is in
+    /// List only certificates in this state, regardless of the state of their device, authority or tenant
     #[arg(long, value_enum)]
     pub state: Option<StateName>,
-    /// How many.
+    /// The maximum number of results.
     #[command(flatten)]
     pub limit: LimitArg,
 }
 
-/// Certificates and how.
+/// A certificate selector, and the options of a transition.
 #[derive(Debug, Args)]
 pub struct Selected<A: Args> {
-    /// Which.
+    /// The certificates to change.
     #[command(flatten)]
     pub selector: SelectorArgs,
-    /// How.
+    /// The options of the transition.
     #[command(flatten)]
     pub how: A,
 }
 
-/// A state.
+/// A value of `--state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[expect(missing_docs, reason = "as in `State`")]
 pub enum StateName {
@@ -100,7 +100,7 @@ impl From<StateName> for v1::State {
     }
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`], and those of [`transition::run`].
@@ -164,7 +164,7 @@ async fn explain(app: &mut App<'_>, target: &Target) -> Result<(), Error> {
         let explanation = explain_one(&api, target.wire.clone()).await?;
         return app.screen.either(&explanation, || text(&explanation));
     };
-    // A device authenticates with any of its certificates: each is explained.
+    // A device can authenticate with any of its certificates, so explain each one.
     let request = v1::DeviceName { tenant: tenant.to_string(), name: name.to_string() };
     let call = |channel, request| async move { DevicesClient::new(channel).show(request).await };
     let answer = api.read(request, call).await?;

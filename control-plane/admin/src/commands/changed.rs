@@ -1,4 +1,4 @@
-//! How a command ends that has changed something.
+//! Reports the result of a command that made a change.
 use crate::api::Api;
 use crate::app::App;
 use crate::error::Error;
@@ -6,10 +6,10 @@ use crate::fence::{WaitArgs, demand_effective};
 use crate::screen::rows;
 use crate::view::Change;
 
-/// Shows the change, for people as `text`, and waits for its fence where that is asked for.
+/// Waits for the fence if requested, and prints the change. The table format uses `text`.
 ///
 /// # Errors
-/// [`Error::Unconfirmed`] and [`Error::Unwatched`]: the change stands all the same, and is shown.
+/// [`Error::Unconfirmed`] or [`Error::Unwatched`]. The change is still committed and printed.
 pub(super) async fn show(
     app: &mut App<'_>,
     api: &Api,

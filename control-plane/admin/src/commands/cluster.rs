@@ -17,31 +17,31 @@ use crate::parse;
 use crate::screen::{details, rows};
 use crate::view::{Change, List, Status, Timestamp};
 
-/// The cluster: its status, its nodes, and how nodes join
+/// Inspect the cluster, manage its membership, and back it up or recover it
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Show the cluster, each replica's lag, and whether it is safe to stop one
     Status,
     /// List replicas and broker nodes
     Nodes,
-    /// Make a token with which a node can join; printed once
+    /// Create a join token for a new node; it is shown only once
     Join {
-        /// What may join with it
+        /// The kind of node that may join
         #[arg(long, value_enum)]
         kind: Kind,
-        /// How often it can be used; 0: without limit, brokers only
+        /// How many times the token can be used; 0 means unlimited (broker nodes only)
         #[arg(long, default_value_t = 1)]
         uses: u32,
-        /// For how long it can be used
+        /// How long the token is valid
         #[arg(long, value_parser = parse::duration, default_value = "1h", value_name = "DURATION")]
         ttl: Duration,
     },
-    /// Remove a node: it loses its membership, its certificate, and, being a broker, its sessions
+    /// Remove a node; it loses its membership, its certificate and, if it is a broker node, its sessions
     Remove {
-        /// Its number, as `cluster nodes` shows it
+        /// The node's number, as shown by `cluster nodes`
         node: u64,
     },
-    /// Say which replicas there are to be: others are removed, new ones may join
+    /// Set the list of replicas: unlisted replicas are removed, and new ones may join
     Resize(Resize),
     /// Continue with this replica alone, after a majority of the replicas was permanently lost
     #[command(visible_alias = "force-recover")]
@@ -60,7 +60,7 @@ pub enum Command {
     },
     /// Write a backup, encrypted with the replicas' secret
     Backup(BackUp),
-    /// Print the cluster authority's certificate, PEM
+    /// Print the cluster authority's certificate as PEM
     Root,
     /// Wait until every broker node has confirmed a revision or is fenced
     Fence {
@@ -86,12 +86,12 @@ pub struct RecoverMessages {
     yes: bool,
 }
 
-/// Which nodes.
+/// The kind of node that a join token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
     /// A broker node.
     Broker,
-    /// A process of the control plane.
+    /// A replica of the control plane.
     Replica,
 }
 
@@ -154,7 +154,7 @@ struct Root {
     pem: String,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Unconfirmed`].

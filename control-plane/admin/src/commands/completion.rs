@@ -1,4 +1,4 @@
-//! `revoqctl completion`: for shells.
+//! `revoqctl completion`: shell completion scripts.
 use clap::{Args, CommandFactory as _, ValueEnum};
 use clap_complete::Shell as Generator;
 
@@ -6,15 +6,15 @@ use crate::app::App;
 use crate::cli::Cli;
 use crate::error::Error;
 
-/// Print the completion script of a shell: source <(revoqctl completion bash)
+/// Print a shell completion script: source <(revoqctl completion bash)
 #[derive(Debug, Args)]
 pub struct CompletionArgs {
-    /// Which shell
+    /// The shell to generate the script for
     #[arg(value_enum)]
     pub shell: Shell,
 }
 
-/// Those that are kept working.
+/// The supported shells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[expect(missing_docs, reason = "they are known by these names")]
 pub enum Shell {
@@ -33,7 +33,7 @@ impl From<Shell> for Generator {
     }
 }
 
-/// Does it; needs no cluster.
+/// Runs the command, without contacting the cluster.
 ///
 /// # Errors
 /// [`Error::Output`].

@@ -1,4 +1,4 @@
-//! `revoqctl console`: lets a browser into the web console.
+//! `revoqctl console`: prints a sign-in link for the web console.
 
 use revoq_proto::v1;
 use revoq_proto::v1::administrators_client::AdministratorsClient;
@@ -14,7 +14,7 @@ struct Link {
     not_after: Timestamp,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`].

@@ -1,4 +1,4 @@
-//! `revoqctl context`: which cluster, and as whom.
+//! `revoqctl context`: manages the contexts file.
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -13,69 +13,70 @@ use crate::error::Error;
 use crate::files;
 use crate::view::{List, Timestamp, View};
 
-/// Which cluster to administer, and as whom
+/// Manage contexts, which select a cluster and an administrator identity
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Add a context, from a bundle or from its parts
+    /// Add a context from a bundle, or from certificate and key files
     Add(AddArgs),
     /// List the contexts
     List,
-    /// Make a context the current one
+    /// Set the current context
     Use {
-        /// Its name
+        /// The context's name
         name: String,
     },
     /// Show a context, without its key
     Show {
-        /// Its name, or a bundle file [default: the context in use]
+        /// The context's name, or a bundle file [default: the context in use]
         name: Option<String>,
     },
     /// Remove a context
     Remove {
-        /// Its name
+        /// The context's name
         name: String,
     },
 }
 
-/// `context add`.
+/// The arguments of `context add`.
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// Its name
+    /// The context's name
     pub name: String,
-    /// The bundle: administrator.toml of `revoq-control`, or of `revoqctl administrator issue`
+    /// A bundle: the administrator.toml written by `revoq-control`, or the output of
+    /// `revoqctl administrator issue`
     #[arg(required_unless_present_all = ["authority", "certificate", "key"])]
     pub bundle: Option<PathBuf>,
-    /// Instead of a bundle: the cluster authority's certificate, PEM; --endpoint says where the replicas are
+    /// Instead of a bundle: the cluster authority's certificate, PEM; requires --endpoint
     #[arg(long, value_name = "FILE", conflicts_with = "bundle", requires = "endpoint")]
     pub authority: Option<PathBuf>,
     /// Instead of a bundle: the administrator's certificate, PEM
     #[arg(long, value_name = "FILE", conflicts_with = "bundle")]
     pub certificate: Option<PathBuf>,
-    /// Instead of a bundle: its private key, PEM
+    /// Instead of a bundle: the administrator's private key, PEM
     #[arg(long, value_name = "FILE", conflicts_with = "bundle")]
     pub key: Option<PathBuf>,
-    /// Make it the current one; the first context always becomes that
+    /// Make this the current context; the first context becomes current automatically
     #[arg(long = "use")]
     pub make_current: bool,
-    /// Replace one of the same name
+    /// Replace an existing context of the same name
     #[arg(long)]
     pub replace: bool,
 }
 
-/// One context.
+/// A context, as `context list` and `context show` print it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ContextView {
-    /// Its name.
+    /// The context's name.
     pub name: String,
-    /// Used where none is named.
+    /// Whether this is the current context.
     pub current: bool,
     /// The cluster's name.
     pub cluster: String,
-    /// Its replicas.
+    /// The replicas' addresses.
     pub endpoints: Vec<String>,
     /// The subject of the administrator's certificate.
     pub administrator: String,
-    /// Until when that is valid.
+    /// When the administrator's certificate expires.
     pub not_after: Timestamp,
 }
 
@@ -110,7 +111,7 @@ impl View for ContextView {
     }
 }
 
-/// Does it; needs no cluster.
+/// Runs the command, without contacting the cluster.
 ///
 /// # Errors
 /// [`Error::Context`], [`Error::File`].
@@ -184,14 +185,14 @@ fn add(app: &App<'_>, contexts: &mut Contexts, arguments: AddArgs) -> Result<(),
     Ok(())
 }
 
-/// The certificates of a PEM file, without what stands around them.
+/// Reads the certificates of a PEM file, without any surrounding text.
 fn certificates(path: &Path) -> Result<String, Error> {
     let text = input::loose_text(&files::read(path)?);
     let chain = pem::decode_all(&path.display().to_string(), pem::CERTIFICATE, &text)?;
     Ok(pem::encode_certificates(&chain))
 }
 
-/// The key of a PEM file, likewise.
+/// Reads the private key of a PEM file, without any surrounding text.
 fn private_key(path: &Path) -> Result<String, Error> {
     let text = input::loose_text(&files::read(path)?);
     let key = pem::private_key(&path.display().to_string(), &text)?;

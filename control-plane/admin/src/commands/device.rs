@@ -1,4 +1,4 @@
-//! `revoqctl device`: the things that own credentials.
+//! `revoqctl device`: devices, which own credentials.
 use clap::{Args, Subcommand};
 use revoq_credentials::{DeviceName, LabelKey, LabelValue, Selector, Transition};
 use revoq_proto::convert::values::to_label;
@@ -14,47 +14,47 @@ use crate::parse;
 use crate::screen::{details, rows};
 use crate::view::{Device, DeviceCreated, DeviceDetails, List, View};
 
-/// Devices: the things that own certificates, passwords and tokens
+/// Manage devices, which own certificates, passwords and tokens
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a device; issuing a certificate to it, or giving it a password or a token, does that too
+    /// Create a device; adding a certificate, password or token also creates its device
     Create {
-        /// Which.
+        /// The target of the command.
         #[command(flatten)]
         name: NameArgs,
-        /// A label, for selectors; repeatable
+        /// A label to select the device by; repeatable
         #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
         labels: Vec<(LabelKey, LabelValue)>,
     },
     /// List the devices of a tenant
     List {
-        /// Only those with this label
+        /// List only devices with this label
         #[arg(long, value_name = "KEY=VALUE", value_parser = parse::label)]
         label: Option<(LabelKey, LabelValue)>,
-        /// How many.
+        /// The maximum number of results.
         #[command(flatten)]
         limit: LimitArg,
     },
     /// Show a device, with its certificates, passwords and tokens
     Show(NameArgs),
-    /// Refuse all credentials of a device until it is reactivated, and cut its sessions
+    /// Reject a device's credentials until it is reactivated, and cut its sessions
     Suspend(Named<NameArgs, TransitionArgs>),
     /// Undo a suspension
     Reactivate(Named<NameArgs, TransitionArgs>),
-    /// Refuse all credentials of a device for ever, and cut its sessions
+    /// Permanently reject a device's credentials, and cut its sessions
     Revoke(Named<NameArgs, RevocationArgs>),
-    /// Remove a device with its credentials; the audit log remains
+    /// Delete a device and its credentials; its audit entries are kept
     Delete(Named<NameArgs, TransitionArgs>),
 }
 
-/// A device.
+/// The argument that names a device.
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// Its name
+    /// The device's name
     pub name: DeviceName,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], and those of [`transition::run`].
@@ -116,7 +116,7 @@ async fn show(app: &mut App<'_>, name: &NameArgs) -> Result<(), Error> {
     })
 }
 
-/// After a blank line; nothing where there are none.
+/// Renders a table after a blank line, or nothing if `items` is empty.
 fn table<T: View>(items: &[T]) -> String {
     if items.is_empty() { String::new() } else { format!("\n{}", rows(items)) }
 }

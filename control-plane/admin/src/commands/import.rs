@@ -1,7 +1,7 @@
-//! `revoqctl password import`: the passwords of a fleet, at once.
+//! `revoqctl password import`: sets passwords in bulk.
 //!
-//! The whole list is checked before anything changes, also against the passwords that there are. Then the hashes are made on
-//! all processors, and several calls at a time set them.
+//! The whole list is validated before anything changes, including against the existing passwords. The
+//! passwords are then hashed on all CPUs and set by concurrent calls.
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::future::ready;
@@ -27,34 +27,34 @@ use crate::progress::Progress;
 use crate::view::{List, PasswordsImported, plural};
 use crate::{files, scram};
 
-/// Calls under way at once: the control plane writes the changes of all of them together.
+/// The maximum number of calls in flight. The control plane batches the writes of concurrent calls.
 const CALLS_MAX: usize = 32;
 
-/// `password import`.
+/// The arguments of `password import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// The list: username:password on each line, a table with the columns username, password and device, or mosquitto's
-    /// password file; - for standard input
+    /// A file with one username:password per line, a table with username, password and device columns, or a
+    /// mosquitto password file; - for standard input
     pub file: PathBuf,
-    /// What the name of a device begins with, followed by the username, where the list names no device [default: nothing]
+    /// If a row names no device, name it with this prefix followed by the username [default: no prefix]
     #[arg(long, value_name = "PREFIX")]
     pub device_prefix: Option<DeviceName>,
     /// The list has a row of column titles [default: detect it]
     #[arg(long, conflicts_with = "no_header")]
     pub header: bool,
-    /// Every row is a login
+    /// The list has no row of column titles: every row is a login
     #[arg(long)]
     pub no_header: bool,
     /// The columns in order, such as username,password,ignore,device [default: by their titles]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", ignore_case = true)]
     pub columns: Vec<Column>,
-    /// Replace the passwords of usernames that have one, and cut their sessions [default: leave them alone]
+    /// Replace existing passwords, and cut their sessions [default: skip them]
     #[arg(long)]
     pub replace: bool,
-    /// Check the list, and say how many passwords would be set
+    /// Validate the list and count the passwords that would be set, but change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// How often a hash is iterated, 4096 to 1000000, as with `password set`; hashes of mosquitto stay as they are
+    /// Hash iterations, 4096 to 1000000, as for `password set`; mosquitto hashes are imported unchanged
     #[arg(long, value_name = "COUNT", default_value_t = ITERATIONS_DEFAULT)]
     pub iterations: u32,
 }
@@ -66,7 +66,7 @@ impl ImportArgs {
     }
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::File`], [`Error::List`], [`Error::Import`], [`Error::Value`] and [`Error::Status`].
@@ -97,7 +97,7 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ImportArgs) -> Result<(),
     app.screen.either(&imported, || imported.summary())
 }
 
-/// What may be meant otherwise.
+/// Reports interpretations of the list that the user may not have intended.
 fn remark(app: &mut App<'_>, list: &PasswordList) {
     if let Some(line) = list.header {
         let columns: Vec<_> = list.columns.iter().filter_map(ValueEnum::to_possible_value).collect();
@@ -124,7 +124,7 @@ fn remark(app: &mut App<'_>, list: &PasswordList) {
     }
 }
 
-/// A password that there is.
+/// An existing password.
 struct Present {
     username: String,
     device: String,
@@ -139,7 +139,7 @@ impl From<v1::Password> for Present {
 }
 
 impl Present {
-    /// Why it cannot be replaced.
+    /// Returns the reason why `entry` cannot replace this password, if there is one.
     fn refusal(&self, entry: &Entry) -> Option<String> {
         if self.device != entry.device.as_str() {
             let device = &self.device;
@@ -163,10 +163,10 @@ impl Known {
         self.0.contains_key(username.as_str())
     }
 
-    /// The entries that are to be set.
+    /// Returns the entries to set.
     ///
     /// # Errors
-    /// Those that the control plane would refuse.
+    /// Lists the entries that the control plane would reject.
     fn select(&self, entries: Vec<Entry>, replace: bool) -> Result<Vec<Entry>, Problems> {
         let mut problems = Problems::default();
         let mut of_device: HashMap<&str, usize> = HashMap::new();
@@ -201,8 +201,8 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Sets all passwords, and answers with the last revision. After a failure no other call begins, and those under way
-    /// are waited for.
+    /// Sets all passwords, and returns the last revision. After a failure, it starts no further calls and
+    /// waits for those in flight.
     async fn run(&self, entries: Vec<Entry>) -> Result<Option<u64>, Error> {
         let wanted = entries.len();
         let progress = Progress::bar(wanted as u64, "passwords set");

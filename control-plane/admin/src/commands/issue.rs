@@ -19,18 +19,18 @@ const CERTIFICATE_FILE: &str = "cert.pem";
 const KEY_FILE: &str = "key.pem";
 const CHAIN_FILE: &str = "chain.pem";
 
-/// `certificate issue`.
+/// The arguments of `certificate issue`.
 #[derive(Debug, Args)]
 pub struct IssueArgs {
-    /// What to issue.
+    /// The certificate's contents and destination.
     #[command(flatten)]
     pub what: WhatArgs,
 }
 
-/// `certificate sign`.
+/// The arguments of `certificate sign`.
 #[derive(Debug, Args)]
 pub struct SignArgs {
-    /// What to issue.
+    /// The certificate's contents and destination.
     #[command(flatten)]
     pub what: WhatArgs,
     /// The signing request (PKCS#10), PEM or DER; - reads standard input
@@ -38,27 +38,28 @@ pub struct SignArgs {
     pub csr: PathBuf,
 }
 
-/// What a new certificate says, and where it goes.
+/// The contents of a new certificate, and where to write it.
 #[derive(Debug, Args)]
 pub struct WhatArgs {
-    /// The device; created where it does not exist
+    /// The device; created if it does not exist
     pub device: DeviceName,
-    /// The issuing authority [default: the tenant's only one; where it has none, one is made]
+    /// The issuing authority [default: the tenant's only authority, which is created if there is none]
     #[arg(long)]
     pub authority: Option<AuthorityName>,
-    /// The common name in its subject [default: the signing request's, else the device's name]
+    /// The subject's common name [default: the one in the signing request, or else the device's name]
     #[arg(long, default_value = "", hide_default_value = true)]
     pub common_name: String,
-    /// How long it is valid: at most as long as its authority [default: one year]
+    /// How long the certificate is valid, at most as long as its authority [default: one year]
     #[arg(long, value_parser = parse::duration, value_name = "DURATION")]
     pub ttl: Option<Duration>,
     /// A subject alternative name: DNS:name, IP:address, URI:uri or email:address; repeatable
     #[arg(long = "san", value_name = "TYPE:VALUE", value_parser = alternative_name)]
     pub alternative_names: Vec<String>,
-    /// Write cert.pem, chain.pem and, for a new key, key.pem (mode 0600) into this folder, instead of printing them
+    /// Write cert.pem, chain.pem and, for a new key, key.pem (mode 0600) to this directory instead of
+    /// printing them
     #[arg(long, value_name = "FOLDER")]
     pub out: Option<PathBuf>,
-    /// Replace files that exist
+    /// Overwrite existing files
     #[arg(long, requires = "out")]
     pub replace: bool,
 }
@@ -111,7 +112,7 @@ pub(super) async fn register(app: &mut App<'_>, device: &DeviceName, path: &Path
     let request = v1::RegisterCertificateRequest {
         tenant: app.tenant().await?.to_string(),
         device: device.to_string(),
-        // With the certificates between it and its authority, where the file has them.
+        // Includes any intermediate certificates in the file.
         certificate: pem::encode_certificates(&files::read_certificates(path)?).into(),
     };
     let call = |channel, request| async move { CertificatesClient::new(channel).register(request).await };
@@ -126,16 +127,16 @@ impl WhatArgs {
     }
 }
 
-/// The folder for the files, known to be usable before anything is issued: a key that cannot be written is lost.
+/// The output directory. It is checked before issuing, because a key that cannot be written is lost.
 struct Destination<'a> {
     folder: &'a Path,
     replace: bool,
-    /// Folders that were not there before, the innermost first.
+    /// The directories that this command created, innermost first.
     made: Vec<&'a Path>,
 }
 
 impl Drop for Destination<'_> {
-    /// What was refused leaves no folder behind. Folders with files in them stay.
+    /// Removes the created directories that are still empty, so that a failed request leaves nothing behind.
     fn drop(&mut self) {
         for folder in &self.made {
             let _ = std::fs::remove_dir(folder);
@@ -182,7 +183,7 @@ fn deliver(
     let Some(destination) = destination else {
         return print(app, &issued);
     };
-    // The key first: it alone cannot be had again.
+    // Write the key first: it is the only part that cannot be retrieved again.
     if let Some(key) = issued.key_pem.take() {
         issued.files.push(destination.write(KEY_FILE, &key, files::PRIVATE)?);
     }
@@ -194,7 +195,7 @@ fn deliver(
     })
 }
 
-/// PEM on standard output, so that it can be redirected; what it is about goes beside it.
+/// Prints PEM to standard output, so that it can be redirected, and the details to standard error.
 fn print(app: &mut App<'_>, issued: &Issued) -> Result<(), Error> {
     if app.screen.format() == Format::Table {
         app.note(details(&issued.certificate).trim_end());

@@ -1,4 +1,4 @@
-//! Sessions that are kept for their clients, for `revoqctl session`.
+//! Persistent sessions, for `revoqctl session`.
 use clap::Args;
 use revoq_credentials::DeviceName;
 use revoq_proto::v1;
@@ -13,26 +13,26 @@ use crate::error::Error;
 use crate::screen::details;
 use crate::view::{KeptSession, Purge, SessionList};
 
-/// `session purge`.
+/// The arguments of `session purge`.
 #[derive(Debug, Args)]
 pub struct PurgeArgs {
     /// The client id
     pub client_id: String,
-    /// The device, where several have a session with this client id; '' for clients that showed no credential
+    /// The device, if several have a session with this client id; '' for anonymous clients
     #[arg(long, value_name = "NAME", value_parser = owner)]
     pub device: Option<Owner>,
-    /// Also if the client is connected: it is cut
+    /// Purge the session even if the client is connected, and disconnect it
     #[arg(long)]
     pub disconnect: bool,
-    /// Say what would be discarded, and change nothing
+    /// Show what would be discarded, and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Don't ask first
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
 }
 
-/// Whose session it is: the name of a device, or nothing for clients that showed no credential.
+/// The device that owns a session; empty for an anonymous client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner(pub String);
 
@@ -43,17 +43,17 @@ fn owner(text: &str) -> Result<Owner, String> {
     Ok(Owner(text.to_owned()))
 }
 
-/// What `session show` shows.
+/// The output of `session show`.
 #[derive(Serialize)]
 struct Shown {
     #[serde(flatten)]
     live: SessionList,
-    /// Left out where the control plane tells of none.
+    /// Omitted if the control plane cannot report persistent sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     kept: Option<Vec<KeptSession>>,
 }
 
-/// Shows the live sessions of a client, and those that are kept for it while it is away or slow.
+/// Shows a client's live sessions, and its persistent sessions if it is offline or slow.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`].
@@ -70,7 +70,7 @@ pub(super) async fn show(
         }
         found => found?,
     };
-    // Of a client whose connection is shown, only queued and dropped messages are of interest.
+    // If the client's connection is shown, only queued and dropped messages are of interest.
     let waits =
         |kept: &KeptSession| !is_live || kept.node.is_none() || kept.messages_waiting > 0 || kept.has_drops();
     let kept = kept.map(|kept| kept.into_iter().filter(waits).collect::<Vec<_>>());
@@ -95,14 +95,14 @@ pub(super) async fn show(
     })
 }
 
-/// The kept sessions of a client, or, where the control plane has none to show, why that is.
+/// Returns a client's persistent sessions, or the reason why the control plane cannot list them.
 async fn all_kept(api: &Api, client_id: &str) -> Result<(Option<Vec<KeptSession>>, Option<String>), Error> {
     let request = v1::ShowSessionsRequest { client_id: client_id.to_owned(), ..Default::default() };
     match search(api, request).await {
         Ok(found) => Ok((Some(found.into_iter().map(|(_, session)| session).collect()), None)),
         Err(Error::Status(status)) => match status.code() {
             Code::FailedPrecondition => Ok((None, Some(status.message().to_owned()))),
-            // The replica is older than this program.
+            // The replica is older than this binary.
             Code::Unimplemented => Ok((None, None)),
             _ => Err(Error::Status(status)),
         },
@@ -110,7 +110,7 @@ async fn all_kept(api: &Api, client_id: &str) -> Result<(Option<Vec<KeptSession>
     }
 }
 
-/// Every part of a search, with what names each session.
+/// Fetches all pages of a search. Each session is paired with a purge request that identifies it.
 async fn search(
     api: &Api,
     mut request: v1::ShowSessionsRequest,
@@ -136,10 +136,11 @@ async fn search(
     }
 }
 
-/// Ends a kept session, and discards what waits for its client.
+/// Ends a persistent session, and discards its queued messages.
 ///
 /// # Errors
-/// [`Error::Status`], [`Error::NotFound`], [`Error::Usage`] where several are meant, [`Error::Declined`].
+/// [`Error::Status`], [`Error::NotFound`], [`Error::Declined`], or [`Error::Usage`] if several sessions
+/// match.
 pub(super) async fn purge(app: &mut App<'_>, arguments: PurgeArgs) -> Result<(), Error> {
     let PurgeArgs { client_id, device, disconnect, dry_run, yes } = arguments;
     let api = app.api()?;

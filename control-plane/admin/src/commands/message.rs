@@ -1,4 +1,4 @@
-//! `revoqctl message`: what devices send, and something sent to them.
+//! `revoqctl message`: follows and publishes MQTT messages.
 use std::io::{IsTerminal as _, stdin};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,55 +19,56 @@ use crate::files;
 use crate::parse;
 use crate::view::{FollowedMessage, PublishedMessage, plural};
 
-/// Messages of devices, as they come; and messages for them
+/// Follow and publish MQTT messages
 ///
 /// The setting `message_access` must allow it.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show what a device publishes, as it comes, until Ctrl-C
+    /// Print the messages that a device publishes, until Ctrl-C
     ///
-    /// A device that is not connected yet is waited for. At most 100 messages a second are shown, and 16 KiB of each payload.
+    /// The device need not be connected yet. Output is limited to 100 messages per second and 16 KiB per
+    /// payload.
     Follow(FollowArgs),
     /// Publish a message as a client of the tenant would
     Publish(PublishArgs),
 }
 
-/// `message follow`.
+/// The arguments of `message follow`.
 #[derive(Debug, Args)]
 pub struct FollowArgs {
     /// The device
     #[arg(required_unless_present = "filter", conflicts_with = "filter")]
     pub device: Option<DeviceName>,
-    /// Instead, whatever anybody publishes to topics that this topic filter matches, such as 'site/+/state'
+    /// Follow a topic filter instead of a device, such as 'site/+/state'
     #[arg(long)]
     pub filter: Option<String>,
-    /// End after this many messages
+    /// Exit after this many messages
     #[arg(long, value_name = "NUMBER", value_parser = parse::number(1_u64, None))]
     pub count: Option<u64>,
-    /// End after this time
+    /// Exit after this duration
     #[arg(long = "for", value_name = "DURATION", value_parser = parse::duration)]
     pub time: Option<Duration>,
 }
 
-/// `message publish`.
+/// The arguments of `message publish`.
 #[derive(Debug, Args)]
 pub struct PublishArgs {
     /// The topic
     pub topic: String,
     /// The payload, as text [default: standard input]
     pub payload: Option<String>,
-    /// A file with the payload, which is sent as it is
+    /// Read the payload from this file, unmodified
     #[arg(long, conflicts_with = "payload")]
     pub file: Option<PathBuf>,
-    /// 0 or 1
+    /// The QoS level: 0 or 1
     #[arg(long, default_value_t = 0, value_parser = parse::number(0_u32, Some(1)))]
     pub qos: u32,
-    /// Keep it for clients that subscribe later, in the place of the one before. An empty payload removes that
+    /// Replace the topic's retained message; an empty payload deletes it
     #[arg(long)]
     pub retain: bool,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`].
@@ -75,14 +76,15 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     match command {
         Command::Follow(arguments) => {
             let time = arguments.time.unwrap_or(Duration::MAX);
-            // The time is over: that is what was asked for.
+            // Reaching the `--for` limit is not an error.
             timeout(time, follow(app, arguments)).await.unwrap_or(Ok(()))
         }
         Command::Publish(arguments) => publish(app, arguments).await,
     }
 }
 
-/// At another replica when one goes away. What is published in between is not shown.
+/// Streams messages, failing over to another replica if needed. Messages published during a failover are
+/// missed.
 async fn follow(app: &mut App<'_>, arguments: FollowArgs) -> Result<(), Error> {
     let api = app.api()?;
     let FollowArgs { device, filter, count, .. } = arguments;
@@ -112,7 +114,7 @@ async fn follow(app: &mut App<'_>, arguments: FollowArgs) -> Result<(), Error> {
     Ok(())
 }
 
-/// Until as many messages are shown as are wanted, or the stream ends; why.
+/// Prints messages until `left` reaches zero or the stream ends, and returns the final status.
 async fn show(
     app: &mut App<'_>,
     mut updates: Streaming<v1::FollowUpdate>,
@@ -135,7 +137,7 @@ async fn show(
                 Some(Update::Nodes(nodes)) => {
                     app.note(&format!("not following the clients of {}", nodes.missing.join(", ")));
                 }
-                // Of a newer control plane.
+                // An unknown kind of update, from a newer control plane.
                 None => {}
             },
             Ok(None) => return Ok(Status::unavailable("the stream ended")),

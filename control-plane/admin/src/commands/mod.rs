@@ -1,4 +1,4 @@
-//! The commands: for each its arguments, and what it does.
+//! The arguments and implementation of each command.
 pub mod access;
 pub mod administrator;
 pub mod arguments;
@@ -38,10 +38,10 @@ use crate::app::App;
 use crate::cli::Command;
 use crate::error::Error;
 
-/// Does what is asked.
+/// Runs `command`.
 ///
 /// # Errors
-/// Whatever went wrong; [`Error::exit_code`] says how.
+/// Returns the command's error, which [`Error::exit_code`] maps to an exit code.
 pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     app.choose_scope(&command)?;
     match command {

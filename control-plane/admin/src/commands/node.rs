@@ -1,4 +1,4 @@
-//! `revoqctl node`: where clients are.
+//! `revoqctl node`: drains and rebalances broker nodes.
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -16,45 +16,45 @@ use crate::progress::Progress;
 use crate::screen::rows;
 use crate::view::{NodeChange, Rebalance};
 
-/// How long a node may take beyond the time that its sessions have, for example to be given up.
+/// How long `--wait` continues after the drain duration, for example until an unreachable node is given up.
 const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Broker nodes: take one out of service, and spread sessions anew
+/// Drain broker nodes and rebalance their sessions
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Have a broker node take no new clients, and send its own to the others
+    /// Stop a broker node from accepting clients, and move its clients to other nodes
     ///
-    /// It goes on running, and stays drained until `node undrain`, also when it starts again.
+    /// The node keeps running. It stays drained until `node undrain`, even across restarts.
     Drain {
-        /// Its name or number, as `cluster nodes` shows it
+        /// The node's name or number, as shown by `cluster nodes`
         node: String,
-        /// The time in which its sessions are sent away, evenly
+        /// Spread the disconnects evenly over this duration
         #[arg(long, value_parser = parse::duration, default_value = "5m", value_name = "DURATION")]
         duration: Duration,
-        /// Return when it has no sessions left; exit code 7 if some stay
+        /// Wait until the node has no sessions; exit with code 7 if some remain
         #[arg(long)]
         wait: bool,
     },
-    /// Have a drained broker node serve clients again
+    /// Return a drained broker node to service
     Undrain {
-        /// Its name or number, as `cluster nodes` shows it
+        /// The node's name or number, as shown by `cluster nodes`
         node: String,
     },
-    /// Have broker nodes with more than their share of all sessions send away the others
+    /// Disconnect clients from broker nodes that have more than their share of sessions
     ///
-    /// These clients connect again, through your load balancer. Nodes with fewer sessions lose nobody.
+    /// The clients reconnect through your load balancer. Nodes with fewer sessions are not affected.
     Rebalance {
-        /// The time in which the sessions are sent away, evenly
+        /// Spread the disconnects evenly over this duration
         #[arg(long, value_parser = parse::duration, default_value = "10m", value_name = "DURATION")]
         duration: Duration,
-        /// Say how many sessions would be sent away, and change nothing
+        /// Show how many sessions would be disconnected, and change nothing
         #[arg(long)]
         dry_run: bool,
     },
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Occupied`].
@@ -90,18 +90,18 @@ async fn drain(app: &mut App<'_>, node: String, duration: Duration, wait: bool) 
     if is_empty == Some(false) { Err(Error::Occupied { node: drained.name }) } else { Ok(()) }
 }
 
-/// Waits until the broker nodes of this name have no sessions; false: they had some all the time.
+/// Waits until the broker nodes with this name have no sessions. Returns `false` on timeout.
 async fn until_empty(api: &Api, name: &str, limit: Duration) -> bool {
     let deadline = Instant::now() + limit;
     let progress = Progress::spinner(format!("sessions on {name}:"));
     let (mut pause, mut is_first) = (RETRY_PAUSE, true);
     while Instant::now() < deadline {
         let call = |channel, request| async move { ClusterClient::new(channel).status(request).await };
-        // Where nobody answers now, somebody may before the time is over: the node is drained in any case.
+        // Ignore errors: the drain is committed, and a replica may respond before the deadline.
         if let Ok(status) = api.read(v1::ClusterStatusRequest {}, call).await {
             let left: u64 = status.nodes.iter().filter(|node| node.name == name).map(sessions_left).sum();
             progress.set(left);
-            // Nodes tell of their sessions three times in a lease, so the first number may be of before.
+            // Nodes report their sessions three times per lease, so the first count may be stale.
             if left == 0 && !is_first {
                 return true;
             }
@@ -116,7 +116,7 @@ fn sessions_left(node: &v1::NodeStatus) -> u64 {
     match node.status.as_str() {
         "fresh" => node.sessions,
         "fenced" | "gone" => 0,
-        // Nobody knows.
+        // The count is unknown, so assume that sessions remain.
         _ => node.sessions.max(1),
     }
 }

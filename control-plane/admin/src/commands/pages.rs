@@ -1,9 +1,9 @@
-//! Lists that come in pages.
+//! Paginated lists.
 use crate::error::Error;
 use crate::progress::Progress;
 use crate::view::List;
 
-/// The most that the control plane gives at once.
+/// The largest page that the control plane returns.
 pub(super) const PAGE_SIZE_MAX: usize = 1_000;
 
 pub(super) struct Page<T> {
@@ -12,7 +12,7 @@ pub(super) struct Page<T> {
     pub(super) revision: u64,
 }
 
-/// All pages, up to a limit. The revision is that of the first page: later ones may be newer.
+/// Fetches all pages, up to `limit` items. The revision is that of the first page; later pages may be newer.
 pub(super) async fn collect<T, F, R>(what: &str, limit: Option<usize>, fetch: F) -> Result<List<T>, Error>
 where
     F: Fn(u32, String) -> R,

@@ -1,4 +1,4 @@
-//! `revoqctl password`: what devices authenticate with that cannot hold a certificate.
+//! `revoqctl password`: passwords, for devices that cannot use a certificate.
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
@@ -22,28 +22,28 @@ use crate::screen::{details, rows};
 use crate::view::{List, Password, PasswordSet};
 use crate::{files, scram};
 
-/// Passwords: devices send them in CONNECT, or prove them by SCRAM-SHA-256
+/// Manage passwords, which devices send in CONNECT or prove with SCRAM-SHA-256
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Give a username a password, the first or another; another one cuts the sessions of the one before
+    /// Set or replace a username's password; replacing it cuts the sessions that used the old one
     Set(SetArgs),
-    /// Give many usernames their passwords, from a list or from mosquitto's password file
+    /// Import passwords from a list or a mosquitto password file
     Import(ImportArgs),
     /// List passwords
     List(ListArgs),
-    /// Show a password: all but itself, which is stored nowhere
+    /// Show a password's details; the password itself is never stored
     Show(UsernameArgs),
-    /// Refuse a password until it is reactivated, and cut its sessions
+    /// Reject a password until it is reactivated, and cut its sessions
     Suspend(Named<UsernameArgs, TransitionArgs>),
     /// Undo a suspension
     Reactivate(Named<UsernameArgs, TransitionArgs>),
-    /// Refuse a password for ever, and cut its sessions
+    /// Permanently reject a password, and cut its sessions
     Revoke(Named<UsernameArgs, RevocationArgs>),
-    /// Remove a password, and cut its sessions; the username is free again
+    /// Delete a password, and cut its sessions; the username can be reused
     Delete(Named<UsernameArgs, TransitionArgs>),
 }
 
-/// A username.
+/// The argument that names a password.
 #[derive(Debug, Args)]
 pub struct UsernameArgs {
     /// The username
@@ -56,44 +56,45 @@ impl UsernameArgs {
     }
 }
 
-/// `password set`.
+/// The arguments of `password set`.
 #[derive(Debug, Args)]
 pub struct SetArgs {
-    /// Whose.
+    /// The username.
     #[command(flatten)]
     pub name: UsernameArgs,
-    /// The device that it authenticates; created where it does not exist
+    /// The device that the password authenticates; created if it does not exist
     #[arg(long)]
     pub device: DeviceName,
-    /// The only client identifier that may use it [default: any]
+    /// Restrict the password to this client identifier [default: any]
     #[arg(long)]
     pub client_id: Option<String>,
-    /// How often its hash is iterated, 4096 to 1000000: what a guess costs, and each connect of the device
+    /// Hash iterations, 4096 to 1000000; more iterations slow down both guessing and each login
     #[arg(long, value_name = "COUNT", default_value_t = ITERATIONS_DEFAULT)]
     pub iterations: u32,
-    /// The file with the password, - for standard input [default: ask on the terminal, or else read standard input]
+    /// Read the password from this file, or - for standard input [default: prompt on a terminal, otherwise
+    /// standard input]
     #[arg(long, value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// Fence.
+    /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// `password list`.
+/// The arguments of `password list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Only those of this device
+    /// List only this device's passwords
     #[arg(long)]
     pub device: Option<DeviceName>,
-    /// Only those whose own state this is, whatever their device or tenant is in
+    /// List only passwords in this state, regardless of the state of their device or tenant
     #[arg(long, value_enum)]
     pub state: Option<StateName>,
-    /// How many.
+    /// The maximum number of results.
     #[command(flatten)]
     pub limit: LimitArg,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Value`], and those of [`transition::run`].
@@ -134,7 +135,7 @@ async fn set(app: &mut App<'_>, arguments: &SetArgs) -> Result<(), Error> {
     let password = answer.password.ok_or(Error::Answer("the password"))?.into();
     let mut set = PasswordSet { revision: answer.revision, text: None, password, fence: None };
     let waited = arguments.wait.run(&api, set.revision).await;
-    // The change stands whatever becomes of the waiting: it is shown before an error.
+    // The change is committed even if waiting fails, so print it before the error.
     let failed = waited.map(|fence| set.fence = fence).err();
     app.screen.either(&set, || {
         let nodes = set.fence.as_ref().map_or(String::new(), |fence| rows(&fence.nodes));
@@ -143,7 +144,7 @@ async fn set(app: &mut App<'_>, arguments: &SetArgs) -> Result<(), Error> {
     failed.map_or_else(|| demand_effective(set.fence.as_ref()), Err)
 }
 
-/// The password: the one line of a file, without its end, or asked for.
+/// Reads the password from a one-line file, without the line ending, or prompts for it.
 fn read(file: Option<&Path>) -> Result<String, Error> {
     let stdin = Path::new("-");
     if file.is_none() && std::io::stdin().is_terminal() {
@@ -157,7 +158,7 @@ fn read(file: Option<&Path>) -> Result<String, Error> {
     Ok(text)
 }
 
-/// Twice, as nobody sees what they type.
+/// Prompts for the password twice, because the input is not echoed.
 fn ask() -> Result<String, Error> {
     let terminal = Term::stderr();
     let question = |text: &str| {
@@ -184,7 +185,7 @@ async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
     app.screen.list(&list)
 }
 
-/// The passwords that a request asks for, page by page.
+/// Fetches all pages of the passwords that match `request`.
 pub(super) async fn collect<T: From<v1::Password>>(
     api: &Api,
     request: &v1::ListPasswordsRequest,

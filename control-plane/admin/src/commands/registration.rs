@@ -1,4 +1,4 @@
-//! What becomes of an external authority's certificates that are not registered.
+//! Options for registering an external authority's certificates on first use.
 use clap::{Args, ValueEnum};
 use revoq_credentials::{LabelKey, Template};
 use revoq_proto::v1;
@@ -6,35 +6,36 @@ use revoq_proto::v1;
 use crate::error::Error;
 use crate::parse;
 
-/// Who registers an external authority's certificates.
+/// How an external authority's certificates are registered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Registration {
-    /// You do, with `revoqctl certificate register`; others are refused
+    /// Register each certificate with `revoqctl certificate register`; all others are rejected
     #[default]
     Required,
-    /// Revoq does when a device first connects, and lets it in
+    /// Register and accept a certificate when its device first connects
     OnFirstUse,
-    /// Revoq does when a device first connects; `revoqctl certificate reactivate` lets it in
+    /// Register a certificate when its device first connects; approve it with
+    /// `revoqctl certificate reactivate`
     OnApproval,
 }
 
-/// What devices are called that are made at their first connection.
+/// The names and labels of devices that are created on first connection.
 #[derive(Debug, Args)]
 pub struct NamingArgs {
-    /// What the device is called, made of its certificate: ${cn}, ${san.dns}, ${san.uri}, ${san.email}, ${dn.OU} [default:
-    /// ${cn}]
+    /// A template for the device name, using certificate fields: ${cn}, ${san.dns}, ${san.uri}, ${san.email},
+    /// ${dn.OU} [default: ${cn}]
     #[arg(long, value_name = "TEMPLATE")]
     pub device_name: Option<Template>,
-    /// A label for the device, such as 'site=${dn.L}'; may be given several times
+    /// A label for the device, such as 'site=${dn.L}'; repeatable
     #[arg(long, value_name = "KEY=TEMPLATE", value_parser = parse::label_template)]
     pub label: Vec<(LabelKey, Template)>,
 }
 
 impl Registration {
-    /// The rule to ask for. What `naming` leaves out is as in the rule before.
+    /// Builds the first-use rule. Options that `naming` omits keep their values from `before`.
     ///
     /// # Errors
-    /// [`Error::Usage`] for names where no devices are made.
+    /// [`Error::Usage`] if templates are given with [`Registration::Required`], which creates no devices.
     pub fn rule(
         self,
         naming: NamingArgs,

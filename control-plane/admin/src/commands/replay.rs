@@ -26,13 +26,15 @@ const OPEN: &str = "open the cluster with `revoqctl audit replay --finish`";
 /// The arguments of `audit replay`.
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// The lost cluster's audit log since the backup: exports in order, or the directory of `cluster backup --keep`
+    /// The lost cluster's audit log since the backup: exports in order, or the directory of
+    /// `cluster backup --keep`
     #[arg(required_unless_present = "finish", value_name = "FILE|DIRECTORY")]
     files: Vec<PathBuf>,
     /// Continue if entries are missing, and list them
     #[arg(long)]
     skip_missing: bool,
-    /// Open the cluster to devices, or fail if something needs your attention. Without files, open it regardless
+    /// Open the cluster to devices, or fail if something needs your attention. Without files, open it
+    /// regardless
     #[arg(long)]
     finish: bool,
 }
@@ -43,9 +45,9 @@ struct Replayed {
     until: u64,
     /// Whether the cluster is open.
     finished: bool,
-    /// The items that this run left.
+    /// The entries that this run could not complete.
     unfinished: Vec<Unfinished>,
-    /// The number of items that this and all earlier runs left.
+    /// The number of entries that this and all earlier runs could not complete.
     #[serde(skip)]
     unfinished_total: u64,
     /// The highest entry that any run has submitted.
@@ -162,7 +164,7 @@ impl Replayed {
         }));
     }
 
-    /// Why only an explicit `--finish` without files may open the cluster.
+    /// Returns the reason, if any, why only an explicit `--finish` without files may open the cluster.
     fn obstacle(&self) -> Option<String> {
         match self.unfinished_total {
             _ if !self.unfinished.is_empty() => Some("the listed entries need your attention".to_owned()),

@@ -1,4 +1,4 @@
-//! `revoqctl cluster resize`: which replicas a cluster is to have.
+//! `revoqctl cluster resize`: changes the set of replicas.
 
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use crate::app::App;
 use crate::error::Error;
 use crate::view::Change;
 
-/// For the removed replicas to vote no more.
+/// How long to retry while the removed replicas are still voters.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What the command is given.
+/// The arguments of `cluster resize`.
 #[derive(Debug, Args)]
 pub struct Resize {
-    /// All replicas that there are to be, as `revoq-control --replicas` has them
+    /// The complete new list of replicas, as for `revoq-control --replicas`
     #[arg(required = true, value_delimiter = ',', value_parser = seat, value_name = "NAME=HOST:PORT")]
     replicas: Vec<v1::Seat>,
-    /// The replicas' secret, in place of an administrator's certificate
+    /// Authenticate with the replicas' secret instead of an administrator's certificate
     #[arg(long, env = "REVOQ_CONTROL_SECRET", hide_env_values = true, value_parser = Secret::parse)]
     secret: Option<Secret>,
 }
@@ -35,7 +35,7 @@ fn seat(text: &str) -> Result<v1::Seat, String> {
     Ok(v1::Seat { name, address })
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`].

@@ -1,4 +1,4 @@
-//! `revoqctl retained`: what clients get as soon as they subscribe.
+//! `revoqctl retained`: retained messages.
 use clap::{Args, Subcommand};
 use revoq_proto::v1::retained_client::RetainedClient;
 use revoq_proto::{GRPC_PAGE_MAX, v1};
@@ -13,35 +13,35 @@ use crate::progress::Progress;
 use crate::screen::{Format, rows};
 use crate::view::{PAYLOAD_BYTES_SHOWN, RetainedDeleted, RetainedList, RetainedMessage};
 
-/// Retained messages: the last one of each topic, which clients get as soon as they subscribe
+/// List and delete retained messages
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List retained messages, by topic
     ///
-    /// The table shows how each payload begins. JSON and YAML have it whole, in base64. Payloads are left out if the
-    /// setting `message_access` is `withhold`.
+    /// The table shows the start of each payload. JSON and YAML contain the full payload in base64. Payloads
+    /// are omitted if the setting `message_access` is `withhold`.
     List(ListArgs),
-    /// Delete the retained messages of the topics that a filter matches
+    /// Delete the retained messages that match a topic filter
     ///
-    /// Clients that are subscribed hear nothing of it.
+    /// Subscribers are not notified.
     Delete(DeleteArgs),
 }
 
-/// `retained list`.
+/// The arguments of `retained list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Only of the topics that this topic filter matches, such as 'site/+/state'
+    /// List only topics that match this topic filter, such as 'site/+/state'
     #[arg(default_value = "#")]
     pub filter: String,
     /// List at most this many
     #[arg(long, default_value_t = 1_000, value_name = "COUNT", value_parser = parse::number(1_u32, None))]
     pub limit: u32,
-    /// Go on behind this topic, with which an earlier list ended
+    /// Start after this topic, to continue an earlier listing
     #[arg(long, value_name = "TOPIC", default_value = "", hide_default_value = true)]
     pub after: String,
 }
 
-/// `retained delete`.
+/// The arguments of `retained delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
     /// A topic, or a topic filter such as 'site/+/state'
@@ -49,12 +49,12 @@ pub struct DeleteArgs {
     /// Count the messages, and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Don't ask first
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Declined`].

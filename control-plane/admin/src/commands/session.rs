@@ -1,4 +1,4 @@
-//! `revoqctl session`: who is connected, and what waits for those who are not.
+//! `revoqctl session`: live and persistent sessions.
 use clap::{Args, Subcommand};
 use revoq_proto::v1;
 use revoq_proto::v1::sessions_client::SessionsClient;
@@ -12,14 +12,15 @@ use crate::parse::{self, Target};
 use crate::screen::rows;
 use crate::view::{List, NodeCount, QueueList, Refusal, SessionList};
 
-/// Sessions: live ones on all broker nodes, and those that are kept for their clients
+/// Inspect and end live and persistent sessions
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// List live sessions
     List(ListArgs),
-    /// Show the live sessions of a client, and those that are kept for it
+    /// Show a client's live and persistent sessions
     ///
-    /// Of a kept session it shows since when the client is away, what it subscribes to, and what waits for it.
+    /// For a persistent session, this shows when the client went offline, its subscriptions and its queued
+    /// messages.
     Show {
         /// The client id
         client_id: String,
@@ -30,41 +31,41 @@ pub enum Command {
         #[arg(long, default_value_t = 20, value_name = "COUNT", value_parser = parse::number(1_u32, Some(1_000)))]
         limit: u32,
     },
-    /// List the clients that broker nodes refused lately, and why
+    /// List the clients that broker nodes recently rejected, and why
     Refused {
-        /// List at most this many of each node
+        /// List at most this many clients per node
         #[arg(long, default_value_t = 20, value_name = "COUNT", value_parser = parse::number(1_u32, Some(500)))]
         limit: u32,
     },
-    /// End sessions without refusing their certificates: the clients may come back
+    /// Disconnect sessions without changing their credentials; the clients can reconnect
     Disconnect(DisconnectArgs),
-    /// End a session that is kept for a client, and discard the messages that wait for it
+    /// End a persistent session, and discard its queued messages
     ///
-    /// The client is let in as before, and begins a new session. Its will is published if it has one.
+    /// The client can still connect, and starts a new session. Its will is published if it has one.
     Purge(PurgeArgs),
 }
 
-/// `session list`.
+/// The arguments of `session list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Only those that authenticated with a credential of these.
+    /// Selects sessions by the credential that they authenticated with.
     #[command(flatten)]
     pub selector: SelectorArgs,
-    /// Only those of this client
+    /// List only sessions with this client id
     #[arg(long)]
     pub client_id: Option<String>,
-    /// List at most this many; the total counts all
+    /// List at most this many sessions; the total still counts all of them
     #[arg(long, default_value_t = 1_000, value_name = "COUNT", value_parser = parse::number(1_u32, Some(10_000)))]
     pub limit: u32,
 }
 
-/// `session disconnect`.
+/// The arguments of `session disconnect`.
 #[derive(Debug, Args)]
 pub struct DisconnectArgs {
-    /// Those that authenticated with a credential of these.
+    /// Selects sessions by the credential that they authenticated with.
     #[command(flatten)]
     pub selector: SelectorArgs,
-    /// Those of this client
+    /// Disconnect the sessions with this client id
     #[arg(long)]
     pub client_id: Option<String>,
 }
@@ -75,7 +76,7 @@ struct Disconnected {
     missing: Vec<String>,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`], [`Error::Usage`].

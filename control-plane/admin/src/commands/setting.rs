@@ -1,4 +1,4 @@
-//! `revoqctl setting`: what is replicated and can change at run time.
+//! `revoqctl setting`: replicated settings that can change at run time.
 use clap::{Args, Subcommand};
 use revoq_credentials::settings::quota;
 use revoq_proto::v1;
@@ -10,12 +10,12 @@ use crate::error::Error;
 use crate::fence::WaitArgs;
 use crate::view::{Change, List, SessionList, Setting, plural};
 
-/// Settings: replicated, and in force on every node when they change
+/// Show and change settings, which take effect on every node at run time
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show one setting, or all
+    /// Show one setting, or all settings
     Get {
-        /// Its key
+        /// The setting's key
         key: Option<String>,
     },
     /// Change a setting
@@ -39,26 +39,26 @@ fn is_per_tenant(key: &str) -> bool {
     quota::definition(key).is_some_and(quota::Definition::is_per_tenant)
 }
 
-/// `setting set`.
+/// The arguments of `setting set`.
 #[derive(Debug, Args)]
 pub struct SetArgs {
-    /// Its key
+    /// The setting's key
     pub key: String,
-    /// Its new value
+    /// The new value
     #[arg(required_unless_present = "default")]
     pub value: Option<String>,
-    /// Back to the default
+    /// Reset the setting to its default
     #[arg(long, conflicts_with = "value")]
     pub default: bool,
-    /// Show whom the value would cut off, and change nothing
+    /// Show which sessions the new value would cut, and change nothing
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
-    /// Fence.
+    /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::NotFound`], [`Error::Unconfirmed`].

@@ -9,37 +9,37 @@ use crate::commands::transition::{self, RevocationArgs, TransitionArgs};
 use crate::error::Error;
 use crate::view::{Change, List, Tenant};
 
-/// Tenants: isolated namespaces of devices, authorities and topics
+/// Manage tenants: isolated namespaces of devices, authorities and topics
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create a tenant
     Create {
-        /// Its name
+        /// The tenant's name
         name: TenantName,
     },
     /// List the tenants
     List,
-    /// Refuse everything of a tenant until it is reactivated, and cut its sessions
+    /// Reject a tenant's clients until it is reactivated, and cut its sessions
     Suspend(Named<TransitionArgs>),
     /// Undo a suspension
     Reactivate(Named<TransitionArgs>),
-    /// Refuse everything of a tenant for ever, and cut its sessions
+    /// Permanently reject a tenant's clients, and cut its sessions
     Revoke(Named<RevocationArgs>),
-    /// Remove a tenant; the audit log remains
+    /// Delete a tenant; its audit entries are kept
     Delete(Named<TransitionArgs>),
 }
 
-/// A tenant and how.
+/// A tenant's name, and the options of a transition.
 #[derive(Debug, Args)]
 pub struct Named<A: Args> {
-    /// Its name
+    /// The tenant's name
     pub name: TenantName,
-    /// How.
+    /// The options of the transition.
     #[command(flatten)]
     pub how: A,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], and those of [`transition::run`].

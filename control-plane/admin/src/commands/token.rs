@@ -1,4 +1,4 @@
-//! `revoqctl token`: what a device shows that has neither a certificate nor a username.
+//! `revoqctl token`: tokens, for devices that have neither a certificate nor a username.
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -15,55 +15,55 @@ use crate::error::Error;
 use crate::view::{List, Token, TokenCreated};
 use crate::{files, parse};
 
-/// Tokens: a device shows its own as the username of CONNECT
+/// Manage device tokens, which devices send as the username in CONNECT
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Give a device a token, and print it: it is not shown again
+    /// Create a token for a device; it is shown only once
     Create(CreateArgs),
     /// List tokens
     List(ListArgs),
-    /// Show a token: all but itself, which is stored nowhere
+    /// Show a token's details; the token itself is never stored
     Show(IdArgs),
-    /// Refuse a token until it is reactivated, and cut its sessions
+    /// Reject a token until it is reactivated, and cut its sessions
     Suspend(Named<IdArgs, TransitionArgs>),
     /// Undo a suspension
     Reactivate(Named<IdArgs, TransitionArgs>),
-    /// Refuse a token for ever, and cut its sessions
+    /// Permanently reject a token, and cut its sessions
     Revoke(Named<IdArgs, RevocationArgs>),
-    /// Remove a token, and cut its sessions
+    /// Delete a token, and cut its sessions
     Delete(Named<IdArgs, TransitionArgs>),
 }
 
-/// A token.
+/// The argument that identifies a token.
 #[derive(Debug, Args)]
 pub struct IdArgs {
-    /// Its id, as `token list` shows it
+    /// The token's id, as shown by `token list`
     pub id: TokenId,
 }
 
-/// `token create`.
+/// The arguments of `token create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
-    /// The device that it authenticates; created where it does not exist
+    /// The device that the token authenticates; created if it does not exist
     pub device: DeviceName,
-    /// When it ends: a time, or how long from now, such as 90d [default: never]
+    /// When the token expires: a time, or a duration from now such as 90d [default: never]
     #[arg(long, value_name = "TIME", value_parser = until)]
     pub until: Option<Millis>,
-    /// Take the token that the device has already from this file, - for standard input
+    /// Import the device's existing token from this file, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }
 
-/// `token list`.
+/// The arguments of `token list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Only those of this device
+    /// List only this device's tokens
     #[arg(long)]
     pub device: Option<DeviceName>,
-    /// Only those whose own state this is, whatever their device or tenant is in
+    /// List only tokens in this state, regardless of the state of their device or tenant
     #[arg(long, value_enum)]
     pub state: Option<StateName>,
-    /// How many.
+    /// The maximum number of results.
     #[command(flatten)]
     pub limit: LimitArg,
 }
@@ -72,7 +72,7 @@ fn until(text: &str) -> Result<Millis, String> {
     parse::later(text, parse::clock())
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Value`], and those of [`transition::run`].
@@ -116,7 +116,7 @@ async fn create(app: &mut App<'_>, arguments: &CreateArgs) -> Result<(), Error> 
     })
 }
 
-/// The one line of a file, without the white space around it: a token has none.
+/// Reads a token from a file. Surrounding whitespace is trimmed, because tokens contain none.
 fn read(file: &Path) -> Result<TokenText, Error> {
     let text = files::read_text(file)?;
     text.trim()

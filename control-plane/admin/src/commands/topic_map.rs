@@ -1,4 +1,4 @@
-//! `revoqctl topic-map`: topics that all devices call the same.
+//! `revoqctl topic-map`: maps common topics to per-device topics.
 use clap::{Args, Subcommand};
 use revoq_proto::v1;
 use revoq_proto::v1::topic_maps_client::TopicMapsClient;
@@ -10,57 +10,57 @@ use crate::error::Error;
 use crate::fence::{WaitArgs, demand_effective};
 use crate::view::{List, TopicMap, TopicMapChange};
 
-/// Maps that need no second filter: their names, what clients call the topics, and what these are.
+/// The built-in maps: name, common filter and per-device filter.
 const READY_MADE: [(&str, &str, &str); 1] = [("thingsboard", "v1/devices/me/#", "devices/${device}/#")];
 
-/// Topic maps: topics that all devices call the same, such as v1/devices/me/#, so that each has its own under the name
+/// Manage topic maps, which give each device its own copy of a common topic such as v1/devices/me/#
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Say what topics are that all devices call the same: `topic-map set thingsboard`
+    /// Map a common topic to a per-device topic, for example `topic-map set thingsboard`
     Set(SetArgs),
-    /// Take topics for what they are called again
+    /// Delete a topic map
     Delete(DeleteArgs),
     /// List topic maps
     List,
 }
 
-/// How a topic map is changed.
+/// The options for changing a topic map.
 #[derive(Debug, Args)]
 pub struct ChangeArgs {
-    /// Change nothing, and say which sessions would end
+    /// Show which sessions would end, and change nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Don't ask before sessions end
+    /// Do not ask for confirmation before ending sessions
     #[arg(long)]
     pub yes: bool,
-    /// Fence.
+    /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// `topic-map set`.
+/// The arguments of `topic-map set`.
 #[derive(Debug, Args)]
 pub struct SetArgs {
-    /// What devices call the topics, such as v1/devices/me/#; or a ready-made map: thingsboard
+    /// The common topic filter that devices use, such as v1/devices/me/#, or a built-in map: thingsboard
     pub theirs: String,
-    /// What these are for each of them, such as 'devices/${device}/#'
+    /// The per-device topic filter to map it to, such as 'devices/${device}/#'
     pub ours: Option<String>,
-    /// How.
+    /// The options of the change.
     #[command(flatten)]
     pub how: ChangeArgs,
 }
 
-/// `topic-map delete`.
+/// The arguments of `topic-map delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
-    /// What devices call the topics, or the name of a ready-made map
+    /// The common topic filter that devices use, or the name of a built-in map
     pub theirs: String,
-    /// How.
+    /// The options of the change.
     #[command(flatten)]
     pub how: ChangeArgs,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Value`], [`Error::Declined`], [`Error::Unconfirmed`], [`Error::Unwatched`].
@@ -97,7 +97,7 @@ fn ready_made(name: &str) -> Option<(&'static str, &'static str)> {
     READY_MADE.iter().find(|(other, ..)| *other == name).map(|(_, theirs, ours)| (*theirs, *ours))
 }
 
-/// Sets a topic map, or deletes it where `ours` is empty.
+/// Sets a topic map, or deletes it if `ours` is empty.
 async fn change(app: &mut App<'_>, theirs: String, ours: String, how: &ChangeArgs) -> Result<(), Error> {
     let api = app.api()?;
     let map = v1::TopicMap { tenant: app.tenant().await?.to_string(), theirs, ours };
@@ -110,7 +110,7 @@ async fn change(app: &mut App<'_>, theirs: String, ours: String, how: &ChangeArg
     let mut changed = ask(&api, &map, how.dry_run).await?;
     let mut failed = None;
     if let Some(revision) = changed.revision {
-        // The change stands whatever becomes of the waiting.
+        // The change is committed even if waiting fails.
         failed = how.wait.run(&api, revision).await.map(|fence| changed.fence = fence).err();
     }
     app.screen.either(&changed, || changed.summary() + "\n")?;

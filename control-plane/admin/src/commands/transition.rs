@@ -1,4 +1,4 @@
-//! Suspend, reactivate, revoke, delete: the same for certificates, passwords, tokens, devices, authorities and tenants.
+//! Suspends, reactivates, revokes and deletes credentials, devices, authorities and tenants.
 use std::io::{BufRead as _, IsTerminal as _};
 
 use clap::Args;
@@ -15,47 +15,47 @@ use crate::parse::{self, Target};
 use crate::screen::rows;
 use crate::view::TransitionResult;
 
-/// How to go about it.
+/// The options that all transitions share.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "How")]
 pub struct TransitionArgs {
-    /// Count the credentials and the live sessions, and change nothing
+    /// Count the affected credentials and live sessions, and change nothing
     #[arg(long, conflicts_with = "wait")]
     pub dry_run: bool,
-    /// Fence.
+    /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
-    /// For the audit log, at most 256 bytes
+    /// A comment for the audit log, at most 256 bytes
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub comment: String,
-    /// Don't ask before something final happens
+    /// Do not ask for confirmation before an irreversible change
     #[arg(long, short)]
     pub yes: bool,
 }
 
-/// Something that is named, and how.
+/// The name of a target, and the options of a transition.
 #[derive(Debug, Args)]
 pub struct Named<N: Args, A: Args> {
-    /// Which.
+    /// The target of the command.
     #[command(flatten)]
     pub name: N,
-    /// How.
+    /// The options of the transition.
     #[command(flatten)]
     pub how: A,
 }
 
-/// As [`TransitionArgs`], with a reason.
+/// [`TransitionArgs`] with a revocation reason.
 #[derive(Clone, Debug, Default, Args)]
 pub struct RevocationArgs {
-    /// Why, as RFC 5280 names it: keyCompromise, superseded, cessationOfOperation ...
+    /// The RFC 5280 revocation reason: keyCompromise, superseded, cessationOfOperation ...
     #[arg(long, value_parser = parse::reason, default_value = "unspecified")]
     pub reason: RevocationReason,
-    /// How.
+    /// The options of the transition.
     #[command(flatten)]
     pub how: TransitionArgs,
 }
 
-/// Asks for the transition, waits where that is wanted, and shows what came of it.
+/// Requests the transition, waits for the fence if `--wait` is given, and prints the result.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::Declined`], [`Error::Unconfirmed`], [`Error::Unwatched`].
@@ -69,7 +69,7 @@ pub async fn run(
     if target.selector.tenant().is_none() {
         api.expect_scope().await?;
     }
-    // Whoever gives this reason probably expects to undo it.
+    // A user who gives this reason probably expects the revocation to be reversible.
     let is_hold = transition == Transition::Revoke(RevocationReason::CertificateHold);
     let asks = is_final(transition) && (is_hold || !names_one(&target.selector)) && !how.dry_run && !how.yes;
     let mut warned = Vec::new();
@@ -83,7 +83,8 @@ pub async fn run(
     if result.warnings != warned {
         app.warn(&result.warnings);
     }
-    // A repeat is a refusal. With `--wait` it is reported after the fence, so that it too means "effective everywhere".
+    // Repeating a transition is an error. With `--wait`, report it after the fence, so that it also means
+    // "effective everywhere".
     let repeat = match repeat {
         Some(refusal) if !how.wait.wait => return Err(refusal),
         repeat => repeat,
@@ -91,7 +92,7 @@ pub async fn run(
     if let Some(revision) = result.revision {
         match how.wait.run(&api, revision).await {
             Ok(fence) => result.fence = fence,
-            // The change stands whatever becomes of the waiting: say so before the error.
+            // The change is committed even if waiting fails, so print it before the error.
             Err(error) => {
                 show(app, &result)?;
                 return Err(error);
@@ -103,7 +104,7 @@ pub async fn run(
     repeat.map_or(Ok(()), Err)
 }
 
-/// The result, and the refusal if the target was already in the requested state.
+/// Sends the request. Returns the result, and the error if the target was already in the requested state.
 async fn request(
     api: &Api,
     target: &Target,
@@ -149,7 +150,8 @@ fn is_final(transition: Transition) -> bool {
     matches!(transition, Transition::Revoke(_) | Transition::Delete)
 }
 
-/// By a name that nothing else has. Serial numbers are mistyped, and not every authority uses each once.
+/// Whether the selector is a unique identifier. Serial numbers do not count: they are easily mistyped, and
+/// some authorities reuse them.
 fn names_one(selector: &Selector) -> bool {
     matches!(
         selector,
@@ -157,7 +159,7 @@ fn names_one(selector: &Selector) -> bool {
     )
 }
 
-/// Programs are not asked.
+/// Whether the command runs interactively. Scripts are never prompted.
 pub(super) fn a_person_is_there() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
@@ -166,7 +168,7 @@ pub(super) fn confirm(app: &mut App<'_>, preview: &str) -> Result<(), Error> {
     ask(app, &format!("{preview}\nThis cannot be undone."))
 }
 
-/// Whether to go on after all.
+/// Prints `preview`, and fails with [`Error::Declined`] unless the user types `yes`.
 pub(super) fn ask(app: &mut App<'_>, preview: &str) -> Result<(), Error> {
     app.note(preview);
     app.note("Type yes to go on:");

@@ -1,4 +1,4 @@
-//! `revoqctl watch`: what changes, as it happens.
+//! `revoqctl watch`: streams credential changes.
 use std::time::Duration;
 
 use clap::Args;
@@ -16,21 +16,21 @@ use crate::view::Event;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Show changes of the credentials as they happen, until Ctrl-C
+/// Print credential changes as they happen, until Ctrl-C
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// Begin with the events after this revision [default: from now on]
+    /// Start with the events after this revision [default: new events only]
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     pub after: u64,
-    /// End after this many events
+    /// Exit after this many events
     #[arg(long, value_name = "NUMBER")]
     pub count: Option<u64>,
 }
 
-/// Does it, at another replica when one goes away; no event is missed in between.
+/// Runs the command, failing over between replicas without missing events.
 ///
 /// # Errors
-/// [`Error::Status`] when no replica answers for as long as the time-out.
+/// [`Error::Status`] if no replica responds within the timeout.
 pub async fn run(app: &mut App<'_>, arguments: &WatchArgs) -> Result<(), Error> {
     let api = app.api()?;
     let mut position = Position { after: arguments.after, left: arguments.count, heard: Instant::now() };
@@ -53,7 +53,7 @@ struct Position {
 }
 
 impl Position {
-    /// "From now on" is from here on: what happens while no replica is heard is not to be missed.
+    /// Records the revision at which the first stream starts, so that a failover misses no events.
     fn begin(&mut self, answer: &MetadataMap) {
         let begun = answer.get(WATCH_REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
         if self.after == 0 {
@@ -67,7 +67,7 @@ struct Stop {
     address: String,
 }
 
-/// One stream. The outer error is ours, the inner one the replica's.
+/// Follows one stream. The outer error is local; the inner error comes from the replica.
 async fn follow(app: &mut App<'_>, api: &Api, position: &mut Position) -> Result<Result<(), Stop>, Error> {
     let (address, channel) = api.channel().current();
     let stop = |status| Stop { status, address: address.to_owned() };

@@ -1,10 +1,10 @@
-//! `KEY=VALUE`, and `KEY` alone.
+//! Parses labels: `KEY=VALUE`, or `KEY` alone.
 use revoq_credentials::{LabelKey, LabelValue, NameError, Template};
 
-/// A device label: everything up to the first `=` is the key.
+/// Parses a device label. The key ends at the first `=`.
 ///
 /// # Errors
-/// What is wrong, for clap.
+/// Returns an error message for clap.
 pub fn label(text: &str) -> Result<(LabelKey, LabelValue), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, for example site=berlin")?;
     let key = key.parse::<LabelKey>().map_err(|e| e.to_string())?;
@@ -12,20 +12,20 @@ pub fn label(text: &str) -> Result<(LabelKey, LabelValue), String> {
     Ok((key, value))
 }
 
-/// A label whose value is made of a certificate.
+/// Parses a label whose value is a template of certificate fields.
 ///
 /// # Errors
-/// What is wrong, for clap.
+/// Returns an error message for clap.
 pub fn label_template(text: &str) -> Result<(LabelKey, Template), String> {
     let (key, template) = text.split_once('=').ok_or("expected KEY=TEMPLATE, for example site=${dn.L}")?;
     let error = |error: NameError| error.to_string();
     Ok((key.parse().map_err(error)?, template.parse().map_err(error)?))
 }
 
-/// A label, or, without `=`, a key with whatever value.
+/// Parses a label, or a bare key that matches any value.
 ///
 /// # Errors
-/// What is wrong, for clap.
+/// Returns an error message for clap.
 pub fn label_or_key(text: &str) -> Result<(LabelKey, Option<LabelValue>), String> {
     if text.contains('=') {
         return label(text).map(|(key, value)| (key, Some(value)));

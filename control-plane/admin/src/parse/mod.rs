@@ -1,4 +1,4 @@
-//! Command-line values, parsed once.
+//! Parsers for command-line values.
 mod label;
 mod number;
 mod selector;

@@ -1,8 +1,8 @@
-//! Whole numbers with limits.
+//! Parses bounded integers.
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// A parser of whole numbers from `least` to `most`, if there is a most.
+/// Returns a parser for integers from `least` up to the optional bound `most`, inclusive.
 pub fn number<T>(least: T, most: Option<T>) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync
 where
     T: FromStr + PartialOrd + Display + Copy + Send + Sync,

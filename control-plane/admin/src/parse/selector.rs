@@ -1,4 +1,4 @@
-//! How people name certificates and issuers: identifiers, or files that hold the certificate.
+//! Parses references to certificates and issuers: identifiers or certificate files.
 use std::path::Path;
 
 use revoq_credentials::x509::{self, Parsed};
@@ -9,10 +9,10 @@ use super::IssuerName;
 use crate::error::Error;
 use crate::files;
 
-/// One certificate: its id, its fingerprint, or a file with it.
+/// Parses a certificate's id or fingerprint, or the path of a certificate file.
 ///
 /// # Errors
-/// [`Error::Value`] for what is none of these.
+/// [`Error::Value`] if `text` is none of these.
 pub fn certificate(text: &str) -> Result<Selector, Error> {
     if let Ok(id) = text.parse::<CertificateId>() {
         return Ok(Selector::Id(id));
@@ -28,7 +28,7 @@ pub fn certificate(text: &str) -> Result<Selector, Error> {
     Err(Error::value("certificate", text, remedy))
 }
 
-/// The certificate in a PEM or DER file; of several, the first: the leaf of a chain.
+/// Reads the first certificate in a PEM or DER file, which is the leaf of a chain.
 fn certificate_file(path: &Path) -> Result<(Vec<u8>, Parsed), Error> {
     let der = files::read_der(path, pem::CERTIFICATE)?;
     let parsed = x509::parse(&der)
@@ -36,12 +36,12 @@ fn certificate_file(path: &Path) -> Result<(Vec<u8>, Parsed), Error> {
     Ok((der, parsed))
 }
 
-/// An issuer: a distinguished name, or the file of its certificate.
+/// Parses an issuer: a distinguished name, or the path of its certificate.
 ///
 /// # Errors
-/// [`Error::File`], or [`Error::Value`] with what is wrong in it.
+/// [`Error::File`], or [`Error::Value`] if the name or certificate is invalid.
 pub fn issuer(text: &str) -> Result<IssuerName, Error> {
-    // A distinguished name has an attribute, `CN=x`; a file of that name is improbable.
+    // A distinguished name contains `=`, as in `CN=x`, and a file name rarely does.
     if !text.contains('=') && Path::new(text).exists() {
         let (certificate, Parsed { subject, subject_text, .. }) = certificate_file(Path::new(text))?;
         return Ok(IssuerName { issuer: Issuer::Der(subject), text: subject_text, certificate });
@@ -54,10 +54,10 @@ pub fn issuer(text: &str) -> Result<IssuerName, Error> {
     Err(Error::value("issuer", text, remedy))
 }
 
-/// A reason as RFC 5280 spells it; case and dashes do not matter.
+/// Parses an RFC 5280 revocation reason, ignoring case, dashes and underscores.
 ///
 /// # Errors
-/// With all of them, for clap.
+/// Returns a message for clap that lists the valid reasons.
 pub fn reason(text: &str) -> Result<RevocationReason, String> {
     let plain = |text: &str| text.replace(['-', '_'], "").to_ascii_lowercase();
     let found = RevocationReason::ALL.into_iter().find(|reason| plain(&reason.to_string()) == plain(text));

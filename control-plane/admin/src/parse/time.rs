@@ -1,4 +1,4 @@
-//! Points in time, as people write them.
+//! Parses absolute and relative times.
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use revoq_credentials::{Millis, duration};
@@ -7,17 +7,17 @@ use revoq_view::written_time;
 const EXPECTED: &str = "expected RFC 3339 (2026-03-01T12:00:00Z), a UTC date or time (2026-03-01, \
                         2026-03-01 12:00), now, or how long ago (90m ago)";
 
-/// The wall clock, for values that are relative to it.
+/// Reads the wall clock, for relative times.
 #[must_use]
 pub fn clock() -> Millis {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Millis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// A point in time; `now` is the clock's reading.
+/// Parses a point in time. Relative times are resolved against `now`.
 ///
 /// # Errors
-/// What is expected instead.
+/// Returns a message that describes the expected input.
 pub fn instant(text: &str, now: Millis) -> Result<Millis, String> {
     let text = text.trim();
     if text == "now" {
@@ -32,10 +32,10 @@ pub fn instant(text: &str, now: Millis) -> Result<Millis, String> {
     u64::try_from(ms).map(Millis).map_err(|_| "that is before 1970".to_owned())
 }
 
-/// A point in time that is to come: as such, or how long from `now`.
+/// Parses a future time, given as a point in time or as a duration from `now`.
 ///
 /// # Errors
-/// What is expected instead.
+/// Returns a message that describes the expected input.
 pub fn later(text: &str, now: Millis) -> Result<Millis, String> {
     let from_now = duration::parse(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
     let time = match from_now {

@@ -1,4 +1,4 @@
-//! Decides which column holds what, and reads a row accordingly.
+//! Determines the meaning of each column, and reads rows accordingly.
 use std::borrow::Cow;
 use std::mem::take;
 
@@ -30,7 +30,7 @@ pub(super) struct Columns {
     pub(super) order: Vec<Column>,
     /// The number of fields in a row, including empty ones at its end.
     width: usize,
-    /// The header says that the passwords are hashed.
+    /// Whether the header indicates that the passwords are hashed.
     pub(super) is_hashed: bool,
 }
 
@@ -50,7 +50,8 @@ impl Columns {
         Columns { dialect: header.dialect, width: header.width.max(order.len()), order, is_hashed }.checked()
     }
 
-    /// The `given` columns, or else the default ones. The first row shows whether there is one for the device.
+    /// The `given` columns, or else the default ones. The first row shows whether there is one for the
+    /// device.
     pub(super) fn without_header(rows: &[Line<'_>], given: &[Column]) -> Result<Columns, String> {
         let dialect = Dialect::detect(rows)?;
         let count =
@@ -77,7 +78,8 @@ impl Columns {
         self.order.contains(&Column::Ignore)
     }
 
-    /// Whether the row continues on the next line. Only an ignored column, such as a note, can hold a line break.
+    /// Whether the row continues on the next line. Only an ignored column, such as a note, can hold a line
+    /// break.
     pub(super) fn continues(&self, row: &str) -> bool {
         self.has_ignored() && self.dialect.fields(row) == Err(UNCLOSED)
     }

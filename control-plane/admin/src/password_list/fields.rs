@@ -1,7 +1,8 @@
 //! Splits the lines of a list into fields.
 use std::borrow::Cow;
 
-/// Separators that are tried. After `:` the rest of the line is the password, without quoting, as in mosquitto's file.
+/// The candidate separators. After `:`, the rest of the line is the unquoted password, as in a mosquitto
+/// password file.
 pub(super) const SEPARATORS: [char; 4] = ['\t', ';', ',', ':'];
 
 /// The error for a quoted field that does not end on its line.
@@ -13,7 +14,7 @@ const TEXT_AFTER_QUOTE: &str = "a column begins with a quotation mark and has te
 /// A line with its number.
 #[derive(Clone, Copy)]
 pub(super) struct Line<'a> {
-    /// From 1.
+    /// The line number, starting at 1.
     pub(super) number: usize,
     pub(super) text: &'a str,
 }
@@ -24,8 +25,8 @@ pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     lines.filter(|line| !is_empty(line.text))
 }
 
-/// Spreadsheets write the separators of an empty row, and `sep=;` for their own use. Text copied from Markdown has a code
-/// fence.
+/// Spreadsheets write the separators of an empty row, and `sep=;` for their own use. Text copied from
+/// Markdown has a code fence.
 fn is_empty(line: &str) -> bool {
     if line.strip_prefix("```").is_some_and(|language| language.chars().all(char::is_alphabetic)) {
         return true;
@@ -47,12 +48,12 @@ impl Dialect {
         Dialect { separator, is_padded: false }
     }
 
-    /// The dialect whose separator occurs in every line. If several do, none is guessed.
+    /// Detects the dialect whose separator occurs in the most lines. A tie is an error.
     pub(super) fn detect(lines: &[Line<'_>]) -> Result<Dialect, String> {
         let count =
             |separator| lines.iter().filter(|line| Dialect::new(separator).separates(line.text)).count();
         let counts = SEPARATORS.map(|separator| (Dialect::new(separator), count(separator)));
-        // If none occurs in every line, the lines without the most frequent one are wrong.
+        // If no separator occurs in every line, assume that lines without the most frequent one are invalid.
         let most = counts.iter().map(|(_, count)| *count).max().unwrap_or_default().max(1);
         let found: Vec<Dialect> =
             counts.into_iter().filter(|(_, count)| *count == most).map(|(found, _)| found).collect();
@@ -77,7 +78,7 @@ impl Dialect {
         is_possible && self.fields(line).map_or(true, |fields| fields.len() > 1)
     }
 
-    /// The separator, for a message.
+    /// The separator's name, for error messages.
     pub(super) fn name(self) -> String {
         if self.separator == '\t' { "tab".to_owned() } else { format!("`{}`", self.separator) }
     }

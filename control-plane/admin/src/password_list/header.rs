@@ -5,7 +5,7 @@ use super::Problems;
 use super::fields::{Dialect, Line, SEPARATORS};
 use super::titles::{Reading, Row};
 
-/// Rows that are searched for a header. Exports put a title and a few details above it.
+/// The number of rows to search for a header. Exports put a title and a few details above it.
 const SEARCHED_ROWS: usize = 20;
 
 const AMBIGUOUS: &str = "this could be the column titles or a login: give --header or --no-header";
@@ -18,8 +18,8 @@ pub(super) struct Header<'a> {
     pub(super) row: Row,
 }
 
-/// The header of a list. `rows` is not empty; `comment` is the comment directly above the first row. `has_header` is
-/// what the command line says.
+/// Finds the header of a list. `rows` must not be empty. `comment` is the comment directly above the first
+/// row, and `has_header` comes from the command line.
 pub(super) fn find<'a>(
     rows: &[Line<'a>],
     comment: Option<Line<'a>>,

@@ -1,7 +1,8 @@
-//! Lists of usernames with their passwords, as people type them, spreadsheets save them and mosquitto keeps them.
+//! Parses password lists: handwritten files, spreadsheet exports and mosquitto password files.
 //!
-//! Each row is a login. [`header`] finds the column titles, [`columns`] assigns the fields, and [`hash`] tells a mosquitto
-//! hash from a password. Messages give line and column numbers but no content: any field may turn out to be a password.
+//! Each row is a login. [`header`] finds the column titles, [`columns`] assigns the fields, and [`hash`]
+//! tells a mosquitto hash from a password. Messages give line and column numbers but no content: any field
+//! may turn out to be a password.
 mod columns;
 mod fields;
 mod hash;
@@ -23,9 +24,9 @@ use columns::Columns;
 use fields::Line;
 pub use problems::Problems;
 
-/// Lines of a list, at most.
+/// The maximum number of lines in a list.
 pub const LINES_MAX: usize = 1_000_000;
-/// Lines that one row may span.
+/// The maximum number of lines that one row may span.
 const ROW_LINES_MAX: usize = 100;
 const NO_USERNAMES: &str = "the file has no usernames";
 
@@ -40,12 +41,12 @@ pub struct Options<'a> {
     pub columns: &'a [Column],
 }
 
-/// All usernames of a list.
+/// A parsed password list.
 #[derive(Debug)]
 pub struct PasswordList {
-    /// In the order of the lines; no username comes twice.
+    /// The logins, in file order. Usernames are unique.
     pub entries: Vec<Entry>,
-    /// The number of the line that names the columns.
+    /// The line number of the header, if there is one.
     pub header: Option<usize>,
     /// The content of each column.
     pub columns: Vec<Column>,
@@ -53,25 +54,25 @@ pub struct PasswordList {
     pub skipped: Vec<usize>,
 }
 
-/// A username.
+/// One login in a list.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The number of its line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
     /// The username.
     pub username: Username,
-    /// The device that it authenticates.
+    /// The device that the login authenticates.
     pub device: DeviceName,
-    /// What it is authenticated by.
+    /// The password or its hash.
     pub secret: Secret,
 }
 
-/// What a list says of a password. It is not printed.
+/// A password or password hash. Its `Debug` output is redacted.
 #[derive(PartialEq, Eq)]
 pub enum Secret {
-    /// The password itself, which `SASLprep` allows.
+    /// A plaintext password that is valid under `SASLprep`.
     Password(String),
-    /// What mosquitto keeps of it.
+    /// A hash from a mosquitto password file.
     Hash(MosquittoHash),
 }
 
@@ -88,7 +89,7 @@ impl PasswordList {
     /// Reads a list whose lines end in `\n`.
     ///
     /// # Errors
-    /// All lines that are wrong.
+    /// Lists the invalid lines.
     pub fn parse(text: &str, options: &Options<'_>) -> Result<PasswordList, Problems> {
         if text.lines().nth(LINES_MAX).is_some() {
             let problem = format!("a list has at most {LINES_MAX} lines: split the file");
@@ -113,7 +114,8 @@ impl PasswordList {
     }
 }
 
-/// Removes the header, the rows above it, and its repetitions in concatenated files. Returns the other lines' numbers.
+/// Removes the header, the rows above it, and its repetitions in concatenated files. Returns the other lines'
+/// numbers.
 fn remove_header(rows: &mut Vec<Line<'_>>, header: Line<'_>) -> Vec<usize> {
     let is_removed = |row: &mut Line<'_>| {
         row.number < header.number
@@ -168,7 +170,7 @@ fn entry(line: Line<'_>, columns: &Columns, device_prefix: Option<&DeviceName>) 
     Ok(Entry { line: line.number, username, device, secret })
 }
 
-/// The device of a username whose line names none.
+/// Derives the device name for a row that names no device.
 fn device_of(username: &Username, prefix: Option<&DeviceName>) -> Result<DeviceName, String> {
     let name = format!("{}{username}", prefix.map_or("", DeviceName::as_str));
     name.parse().map_err(|error: revoq_credentials::NameError| {

@@ -1,10 +1,10 @@
-//! What is wrong with a list, all at once.
+//! Collects the errors in a list, so that they can be reported together.
 use std::fmt;
 
-/// Lines that are shown; of the others only the number.
+/// The maximum number of problems to show. The rest are only counted.
 const SHOWN_MAX: usize = 20;
 
-/// The lines that are wrong, and why. Displayed as a line each.
+/// The problems in a list, displayed one per line.
 #[derive(Debug, Default)]
 pub struct Problems {
     shown: Vec<String>,
@@ -12,14 +12,14 @@ pub struct Problems {
 }
 
 impl Problems {
-    /// A single one.
+    /// Creates a collection with a single problem.
     pub fn one(line: usize, problem: impl fmt::Display) -> Problems {
         let mut problems = Problems::default();
         problems.add(line, problem);
         problems
     }
 
-    /// Another one.
+    /// Records a problem.
     pub fn add(&mut self, line: usize, problem: impl fmt::Display) {
         self.count += 1;
         if self.shown.len() < SHOWN_MAX {
@@ -27,7 +27,7 @@ impl Problems {
         }
     }
 
-    /// What was read, if all of it is right.
+    /// Returns `read` if no problems were recorded.
     ///
     /// # Errors
     /// The problems, if there are any.

@@ -194,7 +194,7 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('"', "\"\""))
 }
 
-/// Half of it looks like a list.
+/// Generates arbitrary text, half of which resembles a list.
 fn text() -> impl Strategy<Value = String> {
     let lines = |separator: char| {
         let line =
@@ -207,7 +207,7 @@ fn text() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(2_000) })]
 
-    /// What is read from any text is read again from the list that a spreadsheet makes of it.
+    /// Any list that parses survives a round trip through a spreadsheet's CSV format.
     #[test]
     fn any_text_is_a_list_or_refused(text in text()) {
         let Ok(list) = PasswordList::parse(&text, &Options::default()) else { return Ok(()) };

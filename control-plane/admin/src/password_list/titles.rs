@@ -1,6 +1,7 @@
 //! Recognises column titles, and tells a header row from a login.
 //!
-//! A header that is taken for a login creates a credential that anyone can guess, so an unclear row is never imported.
+//! Mistaking a header for a login would create a credential that anyone can guess, so an ambiguous row is
+//! never imported.
 use std::borrow::Cow;
 
 use super::fields::Dialect;
@@ -102,7 +103,7 @@ fn words(field: &str) -> Vec<String> {
     spaced.split_whitespace().map(str::to_lowercase).collect()
 }
 
-/// How a row reads.
+/// The classification of a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reading {
     Header,
@@ -115,7 +116,7 @@ pub(super) struct Row {
     pub(super) dialect: Dialect,
     /// One for each field, without the empty fields at the end.
     pub(super) titles: Vec<Title>,
-    /// The number of fields, including those.
+    /// The number of fields, including empty ones at the end.
     pub(super) width: usize,
     pub(super) reading: Reading,
 }

@@ -1,4 +1,4 @@
-//! `revoqctl policy apply`: from a file, or ready-made.
+//! `revoqctl policy apply`: applies a policy file or a built-in policy.
 use std::path::Path;
 
 use revoq_credentials::{Attachment, Policy, PolicyName, TenantName};
@@ -15,17 +15,17 @@ use crate::error::Error;
 use crate::files;
 use crate::view::{Change, Clients};
 
-/// Each device has topics of its own. For all clients, unless somebody says otherwise.
+/// The policy that confines each device to its own topics. Attached to all clients by default.
 const OWN_TOPICS: &str = "own-topics";
 const OWN_TOPICS_TEXT: &str = "allow connect\nallow publish,subscribe devices/${device}/#\n";
 
-/// What reads and writes every topic, beside those devices.
+/// The policy for services, which may publish and subscribe to every topic.
 const SERVICES: &str = "services";
 const SERVICES_TEXT: &str = "allow connect\nallow publish,subscribe #\nallow subscribe $SYS/#\n";
-/// The devices with this label, whatever its value is.
+/// The label that marks a device as a service, whatever its value.
 const SERVICE: &str = "service";
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// As [`run`](super::run).
@@ -54,7 +54,8 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), 
     changed::show(app, &api, change, wait, text).await
 }
 
-/// The text of a valid policy file. It is sent unchanged, so that warnings name the file's own line numbers.
+/// Reads and validates a policy file. The text is sent unchanged, so that warnings cite the file's own line
+/// numbers.
 fn read(name: PolicyName, file: &Path) -> Result<String, Error> {
     let source = files::read_text(file)?;
     Policy::parse(name, &source).map_err(|problem| Error::Policy { path: file.to_owned(), problem })?;
@@ -76,7 +77,8 @@ async fn apply(
     api.change(request, call).await.map(Change::from)
 }
 
-/// For devices and for services at once, so that nobody is locked out in between. May be repeated.
+/// Attaches the device and service policies in one change, so that no client is locked out in between.
+/// Idempotent.
 async fn own_topics(
     app: &mut App<'_>,
     arguments: &ApplyArgs,
@@ -102,7 +104,7 @@ async fn own_topics(
     changed::show(app, &api, change, arguments.wait, text).await
 }
 
-/// A policy of that name that is there already keeps its statements: somebody may have written others.
+/// Creates the `services` policy. An existing one is left unchanged, because it may have been edited.
 async fn make_services(app: &mut App<'_>, api: &Api, tenant: &TenantName) -> Result<(), Error> {
     let name = NameArgs { name: SERVICES.parse().expect("a name") };
     match show(api, name.wire(tenant)).await {

@@ -1,4 +1,4 @@
-//! `revoqctl policy`: what clients may do.
+//! `revoqctl policy`: authorization policies.
 mod apply;
 
 use std::path::PathBuf;
@@ -17,31 +17,31 @@ use crate::fence::WaitArgs;
 use crate::parse;
 use crate::view::{Change, Clients, List, Policy, PolicyStatement, PolicyTest};
 
-/// Policies: what clients may publish and subscribe to, and whether they may connect
+/// Manage policies, which authorize clients to connect, publish and subscribe
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Make a policy, or replace its statements; `policy apply own-topics` keeps the devices of a tenant apart
+    /// Create or replace a policy; `policy apply own-topics` isolates a tenant's devices from each other
     Apply(ApplyArgs),
-    /// List policies, and which clients they are for
+    /// List policies and the clients they are attached to
     List,
-    /// Show a policy, as a file that `policy apply` takes
+    /// Show a policy in the format that `policy apply` reads
     Show(NameArgs),
-    /// Say that a policy is for these clients too
+    /// Attach a policy to clients
     Attach(AttachArgs),
-    /// Say that a policy is not for these clients any more. Once none is for anybody, clients may do everything
+    /// Detach a policy from clients. If the tenant has no attached policy left, its clients may do everything
     Detach(AttachArgs),
-    /// Delete a policy. Once none is for anybody, clients may do everything
+    /// Delete a policy. If the tenant has no attached policy left, its clients may do everything
     Delete(DeleteArgs),
-    /// May a device do this, and which statement says so?
+    /// Test whether a device may perform an action, and show the deciding statement
     Test(TestArgs),
-    /// Show all that a device may do
+    /// Show the statements that apply to a device
     Explain(ExplainArgs),
 }
 
-/// A policy.
+/// The argument that names a policy.
 #[derive(Debug, Args)]
 pub struct NameArgs {
-    /// Its name
+    /// The policy's name
     pub name: PolicyName,
 }
 
@@ -51,17 +51,17 @@ impl NameArgs {
     }
 }
 
-/// Which clients a policy is for.
+/// The clients that a policy is attached to.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 pub struct ClientsArgs {
-    /// For the clients of this device
+    /// Select the clients of this device
     #[arg(long)]
     pub device: Option<DeviceName>,
-    /// For the clients of devices with this label; without a value, whatever its value is
+    /// Select the clients of devices with this label; without a value, any value matches
     #[arg(long, value_name = "KEY[=VALUE]", value_parser = parse::label_or_key)]
     pub label: Option<(LabelKey, Option<LabelValue>)>,
-    /// For all clients of the tenant
+    /// Select all clients of the tenant
     #[arg(long)]
     pub all: bool,
 }
@@ -75,56 +75,56 @@ impl ClientsArgs {
     }
 }
 
-/// `policy apply`.
+/// The arguments of `policy apply`.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// Which.
+    /// The target of the command.
     #[command(flatten)]
     pub name: NameArgs,
-    /// The file with its statements, - for standard input. Ready-made policies need none: own-topics, services
+    /// The policy file, or - for standard input. Omit it for a built-in policy: own-topics, services
     pub file: Option<PathBuf>,
-    /// Whom it is for from now on, besides.
+    /// Additional clients to attach the policy to.
     #[command(flatten)]
     pub clients: ClientsArgs,
-    /// Fence.
+    /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// `policy attach` and `policy detach`.
+/// The arguments of `policy attach` and `policy detach`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("whom").required(true).args(["device", "label", "all"])))]
 pub struct AttachArgs {
-    /// Which.
+    /// The target of the command.
     #[command(flatten)]
     pub name: NameArgs,
-    /// Whom it is for.
+    /// The clients to attach or detach.
     #[command(flatten)]
     pub clients: ClientsArgs,
-    /// Fence.
+    /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// `policy delete`.
+/// The arguments of `policy delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
-    /// Which.
+    /// The target of the command.
     #[command(flatten)]
     pub name: NameArgs,
-    /// Fence.
+    /// Whether to wait for the fence.
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// What a client asks for.
+/// An action that policies authorize.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ActionName {
-    /// To begin a session.
+    /// Start a session.
     Connect,
-    /// To send a message.
+    /// Publish a message.
     Publish,
-    /// To be sent messages.
+    /// Subscribe to a topic filter.
     Subscribe,
 }
 
@@ -138,12 +138,12 @@ impl From<ActionName> for v1::PolicyAction {
     }
 }
 
-/// `policy explain`, and whom `policy test` is about.
+/// The arguments of `policy explain`, which also identify the client in `policy test`.
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     /// The device
     pub device: DeviceName,
-    /// Its client identifier [default: the name of the device]
+    /// The client identifier [default: the device's name]
     #[arg(long, value_name = "ID")]
     pub client_id: Option<String>,
 }
@@ -158,27 +158,27 @@ impl ExplainArgs {
     }
 }
 
-/// `policy test`.
+/// The arguments of `policy test`.
 #[derive(Debug, Args)]
 pub struct TestArgs {
-    /// Who.
+    /// The client to test.
     #[command(flatten)]
     pub client: ExplainArgs,
-    /// What it wants to do
+    /// The action to test
     #[arg(value_enum)]
     pub action: ActionName,
     /// The topic to publish to, or the topic filter to subscribe to
     #[arg(required_if_eq_any([("action", "publish"), ("action", "subscribe")]))]
     pub topic: Option<String>,
-    /// The QoS of the message, or the one that the subscription asks for
+    /// The QoS of the message or subscription
     #[arg(long, value_parser = parse::number(0_u32, Some(2)), default_value_t = 0)]
     pub qos: u32,
-    /// The message is to be retained
+    /// Test a retained message
     #[arg(long)]
     pub retain: bool,
 }
 
-/// Does it.
+/// Runs the command.
 ///
 /// # Errors
 /// [`Error::Status`], [`Error::File`], [`Error::Policy`], [`Error::Unconfirmed`].
@@ -212,8 +212,8 @@ async fn list(api: &Api, tenant: &TenantName) -> Result<v1::ListPoliciesResponse
     api.read(v1::ListPoliciesRequest { tenant: tenant.to_string() }, call).await
 }
 
-/// The first policy that is for anybody ends that all clients of its tenant may do everything. People are asked before, unless
-/// it is for all.
+/// Asks an interactive user to confirm a tenant's first attachment, after which everything else is denied by
+/// default. Does not ask if the policy is attached to all clients.
 async fn ask_before_closing(
     app: &mut App<'_>,
     api: &Api,
