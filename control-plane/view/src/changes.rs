@@ -1,19 +1,19 @@
-//! What changes answer with.
+//! The results of changes.
 use revoq_proto::{pem, v1};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{Certificate, Fence, NodeCount};
 
-/// A change was made.
+/// A committed change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Change {
-    /// Its position in the log.
+    /// The revision of the change.
     pub revision: u64,
-    /// What it leaves open.
+    /// Warnings about the change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// With `--wait`.
+    /// The fence, with `--wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
 }
@@ -24,43 +24,43 @@ impl From<v1::ChangeResponse> for Change {
     }
 }
 
-/// States were changed, or would be.
+/// The result of a state change or its dry run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct TransitionResult {
     /// `suspend`, `reactivate`, `revoke` or `delete`.
     pub transition: String,
-    /// Of what.
+    /// A description of the selected credentials.
     pub selector: String,
     /// Nothing was changed, only counted.
     pub dry_run: bool,
-    /// What is counted, for people: `certificate`, `password`, `token`, or `credential` for any of them.
+    /// The noun for the counts: `certificate`, `password`, `token`, or `credential` for any of them.
     #[serde(skip)]
     pub noun: &'static str,
     /// The revision whose fence to wait for, also if an earlier request made the change. Null for a dry run.
     pub revision: Option<u64>,
     /// Credentials whose state changes.
     pub credentials: u64,
-    /// Matched and in the wanted state already, or beyond it.
+    /// Matching credentials that are already in the desired state, or past it.
     pub unchanged: u64,
     /// Dry run: live sessions that would be cut.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sessions: Vec<NodeCount>,
-    /// Dry run: sessions that are kept for clients that are away, and would be discarded, ...
+    /// Dry run: persistent sessions of offline clients that would be discarded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions_away: Option<u64>,
-    /// ... with the messages that wait in them.
+    /// Dry run: messages queued in those sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages_waiting: Option<u64>,
     /// Consequences that the caller may not expect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// With `--wait`.
+    /// The fence, with `--wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
 }
 
 impl TransitionResult {
-    /// From the answer.
+    /// Converts a response.
     #[must_use]
     pub fn new(
         transition: String,
@@ -79,14 +79,14 @@ impl TransitionResult {
             unchanged: wire.unchanged,
             sessions_away: dry_run.then(|| wire.sessions.iter().map(|node| node.away).sum()),
             messages_waiting: dry_run.then(|| wire.sessions.iter().map(|node| node.waiting).sum()),
-            // One that is of no node counts kept sessions only.
+            // The entry for node 0 counts only persistent sessions.
             sessions: wire.sessions.into_iter().filter(|of| of.node > 0).map(NodeCount::from).collect(),
             warnings: wire.warnings,
             fence: None,
         }
     }
 
-    /// A sentence or two.
+    /// Returns a one-line summary.
     #[must_use]
     pub fn summary(&self) -> String {
         let unchanged = match self.unchanged {
@@ -109,7 +109,7 @@ impl TransitionResult {
         }
     }
 
-    /// What a dry run says about clients that are away.
+    /// Returns the part of a dry run's summary about offline clients.
     fn discarded(&self) -> String {
         match (self.sessions_away, self.messages_waiting) {
             (Some(sessions @ 1..), messages) => format!(
@@ -135,25 +135,25 @@ pub struct Issued {
     pub revision: u64,
     /// The certificate.
     pub certificate: Certificate,
-    /// Leaf first, root last.
+    /// The certificate chain in PEM, leaf first and root last.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub chain_pem: String,
-    /// Shown once and stored nowhere; left out where it was written to a file.
+    /// The private key in PEM, returned once and never stored. Omitted if it was written to a file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_pem: Option<String>,
     /// Files that were written.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<String>,
-    /// It ends with its authority, earlier than it would otherwise.
+    /// The validity period was shortened to end with the authority's.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ends_with_authority: bool,
-    /// The authority that was made for it, as the tenant had none.
+    /// The authority that was created because the tenant had none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_authority: Option<String>,
 }
 
 impl Issued {
-    /// From the answer; `None` where the certificate is missing in it.
+    /// Converts a response. Returns `None` if it has no certificate.
     #[must_use]
     pub fn new(wire: v1::IssueCertificateResponse) -> Option<Issued> {
         let key = &wire.private_key;
@@ -168,14 +168,14 @@ impl Issued {
         })
     }
 
-    /// Of a certificate that somebody else has issued; `None` where it is missing in the answer.
+    /// Converts the response to a registration. Returns `None` if it has no certificate.
     #[must_use]
     pub fn registered(wire: v1::RegisterCertificateResponse) -> Option<Issued> {
         let (certificate, revision) = (wire.certificate, wire.revision);
         Issued::new(v1::IssueCertificateResponse { certificate, revision, ..Default::default() })
     }
 
-    /// What came out otherwise than whoever asked may expect.
+    /// Returns notes on results that the caller may not expect.
     #[must_use]
     pub fn remarks(&self) -> Vec<String> {
         let Certificate { tenant, not_after, .. } = &self.certificate;

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::{Timestamp, View, hex, named};
 
-/// Names of nodes in a cell of a table.
+/// The maximum number of node names in a table cell.
 const NAMES_MAX: usize = 3;
 
 /// The state of the cluster, as one replica sees it.
@@ -25,9 +25,9 @@ pub struct Status {
     pub certificates: u64,
     pub denied: u64,
     pub digest: String,
-    /// What the cluster uses that not every release knows.
+    /// The features in use, which not every release supports.
     pub features: Vec<String>,
-    /// What stands open, and the command that closes it.
+    /// Warnings, each with the command that resolves it.
     pub warnings: Vec<String>,
     pub nodes: Vec<Node>,
     /// The Raft groups. Replicas before 0.3.0 report none.
@@ -189,15 +189,15 @@ pub struct Node {
     pub address: String,
     pub joined: Timestamp,
     pub lease_until: Timestamp,
-    /// Features that the answering replica knows and this node does not.
+    /// Features that the responding replica supports and this node does not.
     pub lacks: Vec<String>,
     /// Other broker nodes that this one has no link to.
     pub no_link_to: Vec<Peer>,
-    /// Since when it takes no new clients, and sends its own away.
+    /// When the node began to drain: to reject new clients and disconnect its own.
     pub drained: Timestamp,
 }
 
-/// A broker node, as another one knows it.
+/// A peer broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "as in `Node`")]
 pub struct Peer {
@@ -206,7 +206,7 @@ pub struct Peer {
 }
 
 impl Node {
-    /// `names` are those of all nodes, by number.
+    /// `names` maps every node number to its name.
     fn new(wire: v1::NodeStatus, names: &BTreeMap<u64, String>) -> Node {
         let peer = |node: u64| Some(Peer { node, name: names.get(&node)?.clone() });
         Node {
@@ -231,7 +231,7 @@ impl View for Node {
         &["node", "name", "kind", "status", "revision", "sessions", "address", "joined", "no_link_to"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        // A replica has no sessions; 0 would say that it could.
+        // A replica cannot have sessions, so 0 would mislead.
         let sessions = if self.kind == "replica" { String::new() } else { self.sessions.to_string() };
         let drain = match (self.drained.0, self.sessions) {
             (None, _) => "",
@@ -253,7 +253,7 @@ impl View for Node {
     }
 }
 
-/// The first names, and how many more there are: a node that is cut off has no link to anybody.
+/// Returns the first names and a count of the rest, because an isolated node lists every peer.
 fn some_names(peers: &[Peer]) -> String {
     let (named, others) = peers.split_at(peers.len().min(NAMES_MAX));
     let mut names: Vec<_> = named.iter().map(|peer| peer.name.clone()).collect();
@@ -263,16 +263,16 @@ fn some_names(peers: &[Peer]) -> String {
     names.join(", ")
 }
 
-/// Somebody who may use the API.
+/// An administrator or API token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[expect(missing_docs, reason = "as in the wire's `Administrator`")]
 pub struct Administrator {
     pub name: String,
     pub role: String,
-    /// Absent: the whole cluster.
+    /// The only tenant that it can access. Absent for cluster-wide access.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
-    /// What it shows: `certificate` or `token`.
+    /// How it authenticates: `certificate` or `token`.
     pub shows: String,
     pub fingerprint: String,
     pub not_after: Timestamp,
@@ -306,15 +306,15 @@ impl View for Administrator {
     }
 }
 
-/// A program was let in.
+/// A new API token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct AccessCreated {
-    /// Its position in the log.
+    /// The revision of the change.
     pub revision: u64,
-    /// The secret that it shows.
+    /// The secret, returned only in the first response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// Until when.
+    /// The expiry time.
     pub not_after: Timestamp,
 }
 

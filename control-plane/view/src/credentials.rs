@@ -44,7 +44,7 @@ pub struct Device {
     pub state: String,
     pub labels: BTreeMap<String, String>,
     pub certificates: u32,
-    /// The external authority whose rule made it.
+    /// The external authority whose registration rule created the device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub made_by: Option<String>,
     pub created: Timestamp,
@@ -84,14 +84,14 @@ impl View for Device {
 /// A device was created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct DeviceCreated {
-    /// Its position in the log.
+    /// The revision of the change.
     pub revision: u64,
-    /// As it stands.
+    /// The device.
     pub device: Device,
 }
 
 impl DeviceCreated {
-    /// From the answer; `None`: it holds no device.
+    /// Converts a response. Returns `None` if it has no device.
     #[must_use]
     pub fn new(wire: v1::CreateDeviceResponse) -> Option<DeviceCreated> {
         Some(DeviceCreated { revision: wire.revision, device: wire.device?.into() })
@@ -111,7 +111,7 @@ pub struct DeviceDetails {
 }
 
 impl DeviceDetails {
-    /// From the answer; `None`: it holds no device.
+    /// Converts a response. Returns `None` if it has no device.
     #[must_use]
     pub fn new(wire: v1::ShowDeviceResponse) -> Option<DeviceDetails> {
         let certificates = wire.certificates.into_iter();
@@ -137,13 +137,13 @@ pub struct Authority {
     pub not_before: Timestamp,
     pub not_after: Timestamp,
     pub created: Timestamp,
-    /// Of a trusted one: `required`, `on-first-use` or `on-approval`.
+    /// For an external authority: `required`, `on-first-use` or `on-approval`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registration: Option<String>,
-    /// What devices are called that are made at their first connection, ...
+    /// The name template for devices created at their first connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device_name: Option<String>,
-    /// ... and their labels.
+    /// The label templates for those devices.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub device_labels: BTreeMap<String, String>,
     pub pem: String,
@@ -200,20 +200,20 @@ impl View for Authority {
 /// An authority was created or trusted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct AuthorityCreated {
-    /// Its position in the log.
+    /// The revision of the change.
     pub revision: u64,
-    /// As it stands.
+    /// The authority.
     pub authority: Authority,
-    /// Of a trusted one: registered certificates that it signed.
+    /// For an external authority: the number of registered certificates that it signed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub linked: Option<u64>,
-    /// For the operator.
+    /// Warnings for the operator.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
 impl AuthorityCreated {
-    /// From the answer; `None`: it holds no authority.
+    /// Converts a response. Returns `None` if it has no authority.
     #[must_use]
     pub fn new(wire: v1::CreateAuthorityResponse) -> Option<AuthorityCreated> {
         let authority = wire.authority?;
@@ -235,10 +235,10 @@ pub struct Certificate {
     pub tenant: String,
     pub device: String,
     pub state: String,
-    /// What denies it from above.
+    /// The parent, such as the device or tenant, whose state denies the certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denied_by: Option<String>,
-    /// With that: the state that brokers see.
+    /// The state that broker nodes enforce. Present with `denied_by`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub effective_state: Option<String>,
     pub reason: Option<String>,
@@ -253,7 +253,7 @@ pub struct Certificate {
     pub first_used: Timestamp,
     pub last_used: Timestamp,
     pub revision: u64,
-    /// Left out of lists.
+    /// The certificate in PEM. Omitted in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pem: Option<String>,
 }
@@ -289,7 +289,7 @@ impl From<v1::Certificate> for Certificate {
 }
 
 impl Certificate {
-    /// For lists.
+    /// Removes the PEM, for lists.
     #[must_use]
     pub fn without_pem(self) -> Certificate {
         Certificate { pem: None, ..self }
@@ -324,7 +324,7 @@ impl View for Certificate {
     }
 }
 
-/// Would it be let in now?
+/// Whether a credential would be accepted now, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "as in `ExplainResponse`")]
 pub struct Explanation {
@@ -333,7 +333,7 @@ pub struct Explanation {
     pub checks: Vec<Check>,
 }
 
-/// One check of a broker.
+/// One check that a broker node makes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "as in `ExplainResponse.Check`")]
 pub struct Check {

@@ -16,24 +16,24 @@ use crate::printable;
 /// One change of the credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// Its position in the log.
+    /// The revision of the change.
     pub revision: u64,
     /// When it was proposed.
     pub time: Timestamp,
-    /// Who asked.
+    /// The caller that requested the change.
     pub actor: String,
-    /// What was asked.
+    /// The requested action.
     pub action: String,
-    /// What it changed for the brokers.
+    /// The resulting changes to the broker nodes' view.
     pub changes: Vec<EventChange>,
 }
 
 /// One of the changes of an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct EventChange {
-    /// `denied`, `allowed`, `tenant`, `authority`, `setting`, `registered`, `node_removed`, `peer`, `peer_gone`,
-    /// `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`, `topic_map_gone`,
-    /// `drained`, `undrained`, `rebalance`, `serial_revoked`, `horizon`.
+    /// `denied`, `allowed`, `tenant`, `authority`, `setting`, `registered`, `node_removed`, `peer`,
+    /// `peer_gone`, `policy`, `policy_gone`, `policy_attached`, `policy_detached`, `topic_map`,
+    /// `topic_map_gone`, `drained`, `undrained`, `rebalance`, `serial_revoked`, `horizon`, `ticket_keys`.
     pub kind: String,
     /// A fingerprint or a name.
     pub subject: String,

@@ -1,4 +1,4 @@
-//! The fence: who has confirmed a revision.
+//! The fence: which broker nodes have confirmed a revision.
 use revoq_proto::v1;
 use revoq_proto::v1::FenceState;
 use serde::Serialize;
@@ -6,10 +6,10 @@ use utoipa::ToSchema;
 
 use super::{Timestamp, View};
 
-/// Where each broker node stands.
+/// The progress of a revision on each broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Fence {
-    /// Whose fence.
+    /// The revision of the change.
     pub revision: u64,
     /// Every broker node has confirmed, or is fenced: the change is effective everywhere.
     pub effective: bool,
@@ -20,21 +20,21 @@ pub struct Fence {
 /// One broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct FenceNode {
-    /// Its number.
+    /// The node number.
     pub node: u64,
-    /// Its name.
+    /// The node name.
     pub name: String,
-    /// Which it is asked to confirm.
+    /// The revision to confirm.
     pub revision: u64,
     /// `waiting`, `confirmed`, `fenced` or `unconfirmed`.
     pub state: String,
     /// Sessions whose gates it shut for this revision.
     pub sessions_cut: u64,
-    /// From its receipt of the event to its last gate shut.
+    /// Microseconds from the node's receipt of the event until it shut the last gate.
     pub gate_micros: u64,
-    /// From the commit to the leader's receipt of the confirmation.
+    /// Microseconds from the commit until the leader received the confirmation.
     pub confirmed_micros: u64,
-    /// Waiting and fenced: when its lease and grace end.
+    /// For a waiting or fenced node: when its lease and grace period end.
     pub until: Timestamp,
     /// Present and `true` if the node is fenced because a successor proved that its process has exited.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -71,7 +71,7 @@ impl FenceNode {
         }
     }
 
-    /// Does it surely not serve what the revision denies?
+    /// Whether the node is certain not to serve credentials that the revision denies.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.state == "confirmed" || self.state == "fenced"
@@ -79,7 +79,7 @@ impl FenceNode {
 }
 
 impl Fence {
-    /// Nodes that may still serve what the revision denies.
+    /// Returns the number of nodes that may still serve credentials that the revision denies.
     #[must_use]
     pub fn unsettled(&self) -> usize {
         self.nodes.iter().filter(|node| !node.is_settled()).count()

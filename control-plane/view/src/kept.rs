@@ -1,4 +1,4 @@
-//! Sessions that are kept for their clients.
+//! Persistent sessions.
 use revoq_proto::v1;
 use serde::Serialize;
 
@@ -10,42 +10,42 @@ use crate::printable;
 pub struct KeptSession {
     /// The client identifier.
     pub client_id: String,
-    /// Whose.
+    /// The tenant.
     pub tenant: String,
-    /// Null where the client showed no credential.
+    /// The device, or null for an anonymous client.
     pub device: Option<String>,
-    /// The broker node that the client is connected to; null: it is away, ...
+    /// The broker node that the client is connected to, or null if it is offline.
     pub node: Option<u64>,
-    /// ... and so is its name.
+    /// The name of that node.
     pub node_name: Option<String>,
-    /// While the client is away.
+    /// When the client went offline. Null while it is connected.
     pub away_since: Timestamp,
-    /// Null: never, or not while the client is connected.
+    /// When the session expires. Null if it never does, or while the client is connected.
     pub ends: Timestamp,
-    /// The first of its subscriptions, ...
+    /// The first subscriptions.
     pub subscriptions: Vec<Subscription>,
-    /// ... and how many there are.
+    /// The total number of subscriptions.
     pub subscriptions_count: u32,
-    /// Messages that wait for the client, ...
+    /// The number of queued messages.
     pub messages_waiting: u64,
-    /// ... and their bytes.
+    /// The size of the queued messages, in bytes.
     pub bytes_waiting: u64,
-    /// There are more, which were not counted.
+    /// More messages are queued than were counted.
     pub more_waiting: bool,
-    /// When the oldest was published.
+    /// When the oldest queued message was published.
     pub oldest: Timestamp,
-    /// Why they wait.
+    /// Why the messages are still queued.
     pub why: String,
     /// Messages evicted from its queues since it subscribed.
     pub messages_evicted: u64,
     /// Messages that its queues have rejected since it subscribed.
     pub messages_rejected: u64,
-    /// Of the oldest, when this was read.
+    /// The age of the oldest queued message when the session was read.
     #[serde(skip)]
     pub oldest_age_ms: u64,
 }
 
-/// What a session subscribes to.
+/// A subscription of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "the names say it")]
 pub struct Subscription {
@@ -54,7 +54,7 @@ pub struct Subscription {
 }
 
 impl KeptSession {
-    /// As it was at a time.
+    /// Converts a session that was read at `time_ms`.
     #[must_use]
     pub fn new(wire: v1::KeptSession, time_ms: u64) -> KeptSession {
         let subscriptions = wire.subscriptions.into_iter();
@@ -82,7 +82,7 @@ impl KeptSession {
         }
     }
 
-    /// Whose it is, for a sentence on a terminal.
+    /// Describes the session's client, escaped for a terminal.
     #[must_use]
     pub fn owner(&self) -> String {
         let KeptSession { client_id, tenant, device, .. } = self;
@@ -154,17 +154,17 @@ impl View for KeptSession {
     }
 }
 
-/// A kept session has ended, or would end.
+/// The result of purging a persistent session, or of its dry run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Purge {
     /// Nothing was changed.
     pub dry_run: bool,
-    /// As it was.
+    /// The session before the purge.
     pub session: KeptSession,
 }
 
 impl Purge {
-    /// A sentence, without an end of line.
+    /// Returns a summary without a trailing newline.
     #[must_use]
     pub fn summary(&self) -> String {
         let (owner, waiting) = (self.session.owner(), self.session.waiting());

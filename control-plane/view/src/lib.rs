@@ -1,7 +1,8 @@
-//! What commands answer with: plain records with a text form for people and a stable form for programs.
+//! Command results: plain records with a human-readable form and a stable machine-readable form.
 //!
-//! Stable means: field names and formats of JSON and YAML change only with a note in the changelog. Times are
-//! RFC 3339 in UTC with milliseconds, fingerprints and ids lower-case hexadecimal, absent values null or left out.
+//! Field names and formats in JSON and YAML change only with a note in the changelog. Times are RFC 3339 in
+//! UTC with milliseconds, fingerprints and ids are lower-case hexadecimal, and absent values are null or
+//! omitted.
 mod changes;
 mod cluster;
 mod credentials;
@@ -60,15 +61,15 @@ pub trait View: Serialize {
 /// Records at a revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct List<T> {
-    /// What the answering replica had applied.
+    /// The revision that the responding replica had applied.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub revision: Option<u64>,
-    /// In the control plane's order.
+    /// The records, in the control plane's order.
     pub items: Vec<T>,
 }
 
 impl<T> List<T> {
-    /// From what an answer held.
+    /// Converts the records of a response.
     pub fn new<W>(revision: u64, wire: Vec<W>) -> List<T>
     where
         T: From<W>,
@@ -77,7 +78,7 @@ impl<T> List<T> {
     }
 }
 
-/// A point in time. For programs with milliseconds, for people without; none is null and empty.
+/// An optional point in time. JSON has milliseconds or null; text output has whole seconds or is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ToSchema)]
 #[schema(value_type = Option<String>, format = DateTime)]
 pub struct Timestamp(pub Option<Millis>);
@@ -117,7 +118,7 @@ impl<'de> Deserialize<'de> for Timestamp {
     }
 }
 
-/// How long something is or was, in its two largest units: `3d 4h`.
+/// Formats a duration in its two largest units: `3d 4h`.
 #[must_use]
 pub fn time_span(ms: u64) -> String {
     let (seconds, mut parts) = (ms / 1000, Vec::new());
@@ -144,24 +145,24 @@ pub fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The name of a number of the wire, or the number itself where this program is older than the server.
+/// Returns the name of a wire enum value, or its number if this binary is older than the server.
 fn named<D: fmt::Display>(parsed: Result<D, revoq_proto::convert::ConvertError>, number: i32) -> String {
     parsed.map_or_else(|_| format!("unknown ({number})"), |value| value.to_string())
 }
 
-/// Why something was revoked, where it was.
+/// Returns the revocation reason, if any.
 fn reason(state: &str, number: i32) -> Option<String> {
     let parsed = || revoq_proto::convert::values::revocation_reason("reason", number);
     (state == "revoked" || number != 0).then(|| named(parsed(), number))
 }
 
-/// What denies a credential from above, and the state that brokers therefore see; where nothing does, none of both.
+/// Returns the parent that denies a credential and the resulting effective state, or neither.
 fn above(denied_by: String, effective: i32) -> (Option<String>, Option<String>) {
     let is_denied = !denied_by.is_empty();
     (is_denied.then_some(denied_by), is_denied.then(|| state(effective)))
 }
 
-/// Shown only beside another.
+/// Returns the credential's own state only if a parent overrides it.
 fn own_state(own: &str, denied_by: Option<&String>) -> String {
     denied_by.map_or_else(String::new, |_| own.to_owned())
 }
@@ -170,7 +171,8 @@ fn state(number: i32) -> String {
     named(revoq_proto::convert::values::state("state", number), number)
 }
 
-/// Clients choose their ids, topics and payloads, and administrators their comments: none of them writes to a terminal.
+/// Escapes characters that could control a terminal. Client identifiers, topics, payloads and comments are
+/// untrusted.
 #[must_use]
 pub fn printable(text: &str) -> String {
     let is_harmless = |c: char| !c.is_control() && !turns_text(c);
@@ -178,7 +180,7 @@ pub fn printable(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// Whether a character ends the line, or changes the direction of what follows: then other columns would seem to say something else.
+/// Whether a character ends the line or changes the text direction, which could spoof other columns.
 fn turns_text(c: char) -> bool {
     matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -1,4 +1,4 @@
-//! Messages of clients, as somebody sees them who follows them.
+//! Followed and published messages.
 use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -13,34 +13,34 @@ pub struct FollowedMessage {
     pub time: Timestamp,
     /// The topic.
     pub topic: String,
-    /// Whose client published it. Null: that showed no credential, or an administrator published it, or it is a will that the
-    /// replicas kept.
+    /// The publishing device. Null for an anonymous client, an administrator, or a will stored by the
+    /// replicas.
     pub device: Option<String>,
-    /// The identifier of that client.
+    /// The publisher's client identifier.
     pub client_id: Option<String>,
     /// The QoS with which it was published.
     pub qos: u32,
     /// Whether it is to be retained.
     pub retain: bool,
-    /// Bytes of the payload.
+    /// The payload size in bytes.
     pub size: u64,
-    /// Of a long one the first 16 KiB.
+    /// The payload, truncated to 16 KiB.
     #[serde(flatten)]
     pub payload: Payload,
 }
 
-/// What is in a message.
+/// A message payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub enum Payload {
-    /// As it is.
+    /// A UTF-8 payload.
     #[serde(rename = "payload")]
     Text(String),
-    /// What is not text, in base64.
+    /// A binary payload, in base64.
     #[serde(rename = "payload_base64")]
     Bytes(Base64),
 }
 
-/// Bytes, in base64 for programs.
+/// Bytes, serialized as base64.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(value_type = String)]
 pub struct Base64(#[serde(serialize_with = "base64")] pub Vec<u8>);
@@ -65,7 +65,7 @@ impl From<v1::FollowedMessage> for FollowedMessage {
 }
 
 impl FollowedMessage {
-    /// A line: when, by whom, to which topic, how, and what.
+    /// Formats the time, publisher, topic, QoS and payload as one line.
     #[must_use]
     pub fn line(&self) -> String {
         let FollowedMessage { time, topic, device, client_id, qos, size, .. } = self;
@@ -81,24 +81,24 @@ impl FollowedMessage {
     }
 }
 
-/// Messages came faster than they are shown.
+/// Messages were dropped by the rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct LeftOut {
-    /// How many are missing since the last time that this was said.
+    /// The number dropped since the previous report.
     pub messages: u64,
 }
 
-/// Whose clients are followed.
+/// The broker nodes that a stream does not cover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct FollowedNodes {
-    /// Names of the broker nodes whose clients are not.
+    /// The names of the broker nodes whose clients are not followed.
     pub missing: Vec<String>,
 }
 
-/// What became of a message that an administrator published.
+/// The result of publishing a message as an administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PublishedMessage {
-    /// Somebody subscribes to its topic.
+    /// Whether the topic has a subscriber.
     pub has_subscribers: bool,
 }
 
@@ -109,7 +109,7 @@ impl From<v1::PublishResponse> for PublishedMessage {
 }
 
 impl PublishedMessage {
-    /// A sentence, without an end of line.
+    /// Returns a summary without a trailing newline.
     #[must_use]
     pub fn summary(self) -> &'static str {
         if self.has_subscribers { "published" } else { "published; nobody subscribes to that topic now" }

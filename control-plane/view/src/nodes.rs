@@ -1,17 +1,17 @@
-//! Where clients are: drained broker nodes, and sessions that are spread anew.
+//! Draining broker nodes and rebalancing sessions.
 use revoq_proto::v1;
 use serde::Serialize;
 
 use super::{View, plural};
 
-/// What became of a node that was drained, or serves again.
+/// The result of draining or undraining a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeChange {
-    /// The node's.
+    /// The node name.
     pub name: String,
-    /// Of the change.
+    /// The revision of the change.
     pub revision: u64,
-    /// Whether it has no sessions left; absent where nobody waited for that.
+    /// Whether the node has no sessions left. Absent if the command did not wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_empty: Option<bool>,
 }
@@ -19,7 +19,7 @@ pub struct NodeChange {
 /// How sessions are spread over the broker nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Rebalance {
-    /// Nobody is sent away.
+    /// No client is disconnected.
     pub dry_run: bool,
     /// How many sessions a node may have.
     pub share: u64,
@@ -27,7 +27,7 @@ pub struct Rebalance {
     pub nodes: Vec<NodeShare>,
 }
 
-/// What a broker node has of them.
+/// A broker node's share of the sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(missing_docs, reason = "as in the wire's `RebalanceResponse`")]
 pub struct NodeShare {
@@ -39,7 +39,7 @@ pub struct NodeShare {
 }
 
 impl Rebalance {
-    /// From the answer to a request that was `dry_run`, or was not.
+    /// Converts a response. `dry_run` is that of the request.
     #[must_use]
     pub fn new(wire: v1::RebalanceResponse, dry_run: bool) -> Rebalance {
         let node = |of: v1::rebalance_response::Node| {
@@ -49,7 +49,7 @@ impl Rebalance {
         Rebalance { dry_run, share: wire.share, nodes: wire.nodes.into_iter().map(node).collect() }
     }
 
-    /// A line for people.
+    /// Returns a one-line summary.
     #[must_use]
     pub fn summary(&self) -> String {
         let surplus = self.nodes.iter().map(|node| node.surplus).sum();

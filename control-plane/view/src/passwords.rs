@@ -1,4 +1,4 @@
-//! Passwords, without themselves.
+//! Password records.
 use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -13,10 +13,10 @@ pub struct Password {
     pub username: String,
     pub device: String,
     pub state: String,
-    /// What denies it from above.
+    /// The parent, such as the device or tenant, whose state denies the password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denied_by: Option<String>,
-    /// With that: the state that brokers see.
+    /// The state that broker nodes enforce. Present with `denied_by`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub effective_state: Option<String>,
     pub reason: Option<String>,
@@ -80,14 +80,14 @@ impl View for Password {
 /// A password was set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PasswordSet {
-    /// Its position in the log.
+    /// The revision of the change.
     pub revision: u64,
-    /// The secret, where it was made for this.
+    /// The secret, if it was generated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// As it stands.
+    /// The password record.
     pub password: Password,
-    /// With `--wait`.
+    /// The fence, with `--wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
 }
@@ -97,18 +97,18 @@ pub struct PasswordSet {
 pub struct PasswordsImported {
     /// Nothing was changed, only checked.
     pub dry_run: bool,
-    /// The position of the last change in the log; null where there was none.
+    /// The revision of the last change, or null if nothing changed.
     pub revision: Option<u64>,
-    /// Passwords that were set, ...
+    /// The number of passwords set.
     pub set: usize,
-    /// ... of which so many replaced another.
+    /// How many of those replaced an existing password.
     pub replaced: usize,
-    /// Usernames that keep the password that they had.
+    /// The number of usernames that keep their existing password.
     pub unchanged: usize,
 }
 
 impl PasswordsImported {
-    /// A sentence.
+    /// Returns a one-line summary.
     #[must_use]
     pub fn summary(&self) -> String {
         let start = if self.dry_run { "dry run: " } else { "" };

@@ -1,4 +1,4 @@
-//! Policies, and what they say about a client.
+//! Policies and policy test results.
 use std::fmt;
 
 use revoq_proto::v1;
@@ -8,23 +8,23 @@ use utoipa::ToSchema;
 
 use super::View;
 
-/// Clients that a cell of a table names.
+/// The maximum number of attachments in a table cell.
 const CLIENTS_MAX: usize = 3;
 
-/// Which clients a policy is for: one of these.
+/// The clients that a policy applies to. Give exactly one of `device`, `label` and `all`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Clients {
-    /// Those of this device.
+    /// The clients of this device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
-    /// Those of devices with this label, ...
+    /// The clients of devices with this label key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// ... and with this value of it. Left out: with any.
+    /// The value that `label` must have. If omitted, any value matches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// All of the tenant.
+    /// All clients of the tenant.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub all: bool,
 }
@@ -41,7 +41,7 @@ impl From<v1::PolicyClients> for Clients {
 }
 
 impl TryFrom<Clients> for v1::PolicyClients {
-    /// What is expected instead.
+    /// The remedy.
     type Error = &'static str;
 
     fn try_from(clients: Clients) -> Result<v1::PolicyClients, &'static str> {
@@ -71,7 +71,7 @@ impl fmt::Display for Clients {
     }
 }
 
-/// The first of them, and how many more there are.
+/// Formats the first attachments and a count of the rest.
 fn few(clients: &[Clients], count: usize) -> String {
     let names: Vec<String> = clients.iter().take(CLIENTS_MAX).map(ToString::to_string).collect();
     match count - names.len() {
@@ -84,15 +84,15 @@ fn few(clients: &[Clients], count: usize) -> String {
 /// A policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Policy {
-    /// Whose.
+    /// The tenant.
     pub tenant: String,
-    /// Its name.
+    /// The policy name.
     pub name: String,
-    /// Its statements, one a line. In a long list it may be empty.
+    /// The statements, one per line. May be empty in a long list.
     pub text: String,
-    /// Which clients it is for; in a list the first of them, ...
+    /// The clients that the policy is attached to. A list includes only the first attachments.
     pub clients: Vec<Clients>,
-    /// ... and how many there are.
+    /// The total number of attachments.
     pub clients_count: usize,
 }
 
@@ -103,7 +103,7 @@ impl Policy {
         Policy { tenant, name, text, clients_count: count.max(clients.len()), clients }
     }
 
-    /// As a file that `policy apply` takes.
+    /// Formats the policy as a file for `policy apply`.
     #[must_use]
     pub fn file(&self) -> String {
         format!("# Policy {}, for {}\n{}", self.name, few(&self.clients, self.clients_count), self.text)
@@ -131,16 +131,16 @@ impl View for Policy {
     }
 }
 
-/// A statement of a policy that a client has.
+/// A policy statement that applies to a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PolicyStatement {
     /// The policy.
     pub policy: String,
-    /// Why the client has it.
+    /// The attachment through which the policy applies.
     pub clients: Clients,
-    /// As it stands in the policy.
+    /// The statement as written in the policy.
     pub text: String,
-    /// Its topic filter for this client. Null where it has none, or where a variable has no value.
+    /// The topic filter, expanded for this client. Null if there is none, or a variable has no value.
     pub filter: Option<String>,
 }
 
@@ -156,7 +156,7 @@ impl From<v1::PolicyStatement> for PolicyStatement {
 }
 
 impl PolicyStatement {
-    /// What it is about, where this client is concerned.
+    /// Describes the topics that the statement covers for this client.
     fn topics(&self) -> String {
         let mut words = self.text.split(' ');
         let (effect, filter) = (words.next(), words.nth(1));
@@ -182,16 +182,16 @@ impl View for PolicyStatement {
     }
 }
 
-/// May a client do something?
+/// The result of evaluating policies for a client's action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PolicyTest {
-    /// Whether it may.
+    /// Whether the action is allowed.
     pub allowed: bool,
-    /// The statement that says so; null where none matches.
+    /// The deciding statement, or null if none matches.
     pub by: Option<PolicyStatement>,
-    /// Its tenant has no policy in force, so that the client may do everything.
+    /// The tenant has no policy in force, so the client is unrestricted.
     pub is_open: bool,
-    /// At which this holds.
+    /// The revision at which the policies were evaluated.
     pub revision: u64,
 }
 
@@ -207,7 +207,7 @@ impl From<v1::TestPolicyResponse> for PolicyTest {
 }
 
 impl PolicyTest {
-    /// A line for people.
+    /// Returns a one-line summary.
     #[must_use]
     pub fn summary(&self) -> String {
         let why = match &self.by {

@@ -13,7 +13,7 @@ pub struct QueueList {
     pub tenants: Vec<TenantUsage>,
 }
 
-/// The queue of a topic filter, of a member of a shared subscription, or of a subscription's retained messages.
+/// The queue of a topic filter, a shared subscription's member, or a subscription's retained messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Queue {
     /// The name of the tenant.

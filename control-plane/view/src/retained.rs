@@ -8,26 +8,26 @@ use super::{Timestamp, View, plural, time_span};
 /// Bytes of a payload that a table shows.
 pub const PAYLOAD_BYTES_SHOWN: u32 = 48;
 
-/// The last message with RETAIN of a topic.
+/// The retained message of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RetainedMessage {
-    /// Whose.
+    /// The tenant.
     pub tenant: String,
     /// The topic.
     pub topic: String,
     /// The QoS with which it was published.
     pub qos: u32,
-    /// Bytes of the payload.
+    /// The payload size in bytes.
     pub size: u64,
     /// When it was published.
     pub published: Timestamp,
-    /// Whole for programs, in base64; for people it may be only the beginning.
+    /// The payload: complete and in base64 when serialized, possibly truncated for text output.
     #[serde(serialize_with = "base64")]
     pub payload: Vec<u8>,
     /// The payload is empty because the setting `message_access` is `withhold`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub payload_withheld: bool,
-    /// When this was read.
+    /// The age of the message when it was read.
     #[serde(skip)]
     pub age_ms: u64,
 }
@@ -37,7 +37,7 @@ pub(super) fn base64<S: Serializer>(payload: &[u8], serializer: S) -> Result<S::
 }
 
 impl RetainedMessage {
-    /// As it was at a time.
+    /// Converts a message that was read at `time_ms`.
     #[must_use]
     pub fn new(tenant: String, wire: v1::RetainedMessage, time_ms: u64) -> RetainedMessage {
         RetainedMessage {
@@ -52,7 +52,7 @@ impl RetainedMessage {
         }
     }
 
-    /// How the payload begins: as text where it is text, else as bytes.
+    /// Returns the start of the payload, as text if it is UTF-8 and otherwise as escaped bytes.
     fn beginning(&self) -> String {
         if self.payload_withheld {
             return "(withheld)".to_owned();
@@ -64,14 +64,14 @@ impl RetainedMessage {
     }
 }
 
-/// How a payload of that size begins. Each byte takes up to four characters.
+/// Escapes the start of a payload of `size` bytes. Each byte takes up to four characters.
 pub(super) fn first_bytes(payload: &[u8], size: u64) -> String {
     let shown = &payload[..payload.len().min(PAYLOAD_BYTES_SHOWN as usize / 4)];
     let is_cut = (shown.len() as u64) < size;
     format!("{}{}", shown.escape_ascii(), if is_cut { "…" } else { "" })
 }
 
-/// What of a payload is shown, where it is text. It may be cut within a character.
+/// Decodes a payload as UTF-8. If `is_cut`, an incomplete last character is dropped.
 pub(super) fn text(shown: &[u8], is_cut: bool) -> Option<&str> {
     match std::str::from_utf8(shown) {
         Ok(text) => Some(text),
@@ -96,10 +96,10 @@ impl View for RetainedMessage {
     }
 }
 
-/// Some retained messages, by topic.
+/// A page of retained messages, ordered by topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RetainedList {
-    /// There may be more behind this topic: `--after` lists them.
+    /// The topic to pass to `--after` if more messages may follow.
     pub next: Option<String>,
     /// The messages.
     pub items: Vec<RetainedMessage>,
@@ -110,14 +110,14 @@ pub struct RetainedList {
 pub struct RetainedDeleted {
     /// Nothing was changed.
     pub dry_run: bool,
-    /// How many.
+    /// The number of messages.
     pub messages: u64,
-    /// Of their payloads.
+    /// The total payload size in bytes.
     pub bytes: u64,
 }
 
 impl RetainedDeleted {
-    /// A sentence, without an end of line.
+    /// Returns a summary without a trailing newline.
     #[must_use]
     pub fn summary(&self) -> String {
         let (messages, bytes) = (plural(self.messages, "retained message"), plural(self.bytes, "byte"));

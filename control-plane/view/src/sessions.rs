@@ -75,12 +75,12 @@ impl View for Session {
     }
 }
 
-/// Some of the live sessions.
+/// A list of live sessions, possibly truncated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct SessionList {
-    /// How many there are; more than are listed where there is a limit.
+    /// The total number of sessions, including those beyond the limit.
     pub total: u64,
-    /// Broker nodes that did not answer.
+    /// Broker nodes that did not respond.
     pub missing: Vec<String>,
     /// The sessions.
     pub items: Vec<Session>,

@@ -1,4 +1,4 @@
-//! What a command is about.
+//! The target of a command.
 use std::fmt;
 
 use revoq_credentials::{Issuer, Selector, Serial, SerialText};
@@ -8,22 +8,22 @@ use revoq_proto::v1::selector::Selector as Wire;
 /// An issuer, by its name or by the file of its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IssuerName {
-    /// Its name.
+    /// The distinguished name.
     pub issuer: Issuer,
-    /// Its name, for people.
+    /// The name for display.
     pub text: String,
-    /// Its certificate, DER; empty where it was named.
+    /// The issuer's certificate in DER. Empty if only a name was given.
     pub certificate: Vec<u8>,
 }
 
-/// What a command is about: for the control plane, and in words.
+/// The target of a command, as a selector and for display.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Target {
-    /// Without what tells certificates of one serial number apart.
+    /// The selector, without the fields that disambiguate a serial number.
     pub selector: Selector,
-    /// With that.
+    /// The wire selector, including those fields.
     pub wire: v1::Selector,
-    /// Of a serial number: who issued the certificate.
+    /// For a serial number: the issuer's name.
     issuer: Option<String>,
 }
 
@@ -34,7 +34,7 @@ impl From<Selector> for Target {
 }
 
 impl Target {
-    /// The certificate of an issuer with this number.
+    /// Selects a certificate by issuer and serial number.
     #[must_use]
     pub fn serial(issuer: IssuerName, number: &SerialText) -> Target {
         let selector = Selector::Serial { issuer: issuer.issuer, serial: number.serial.clone() };
@@ -47,7 +47,8 @@ impl Target {
         Target { selector, wire, issuer: Some(issuer.text) }
     }
 
-    /// In words. `serial` is the control plane's answer: of the two numbers that the digits can be, the one that it is.
+    /// Describes the target. `serial` comes from the response, and resolves digits that could be decimal or
+    /// hexadecimal.
     #[must_use]
     pub fn text(&self, serial: &[u8]) -> String {
         match (&self.selector, &self.issuer) {
@@ -59,7 +60,7 @@ impl Target {
         }
     }
 
-    /// What a change of it changes.
+    /// Returns the noun for the credentials that the target selects.
     #[must_use]
     pub fn noun(&self) -> &'static str {
         match self.selector {

@@ -1,4 +1,4 @@
-//! Points in time, as people and programs write them.
+//! Timestamp parsing.
 use time::format_description::BorrowedFormatItem;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
@@ -9,7 +9,7 @@ const MINUTES: &[BorrowedFormatItem<'_>] = format_description!("[year]-[month]-[
 const SECONDS: &[BorrowedFormatItem<'_>] =
     format_description!("[year]-[month]-[day] [hour]:[minute]:[second]");
 
-/// In ms since 1970: RFC 3339, or a date or time in UTC. `None`: the text is none of these.
+/// Parses RFC 3339, or a date or time in UTC, into milliseconds since the Unix epoch.
 #[must_use]
 pub fn written_time(text: &str) -> Option<i128> {
     let parsed = OffsetDateTime::parse(text, &Rfc3339)

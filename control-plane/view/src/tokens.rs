@@ -1,4 +1,4 @@
-//! Tokens, without their texts.
+//! Device token records.
 use revoq_proto::v1;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -13,10 +13,10 @@ pub struct Token {
     pub tenant: String,
     pub device: String,
     pub state: String,
-    /// What denies it from above.
+    /// The parent, such as the device or tenant, whose state denies the token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denied_by: Option<String>,
-    /// With that: the state that brokers see.
+    /// The state that broker nodes enforce. Present with `denied_by`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub effective_state: Option<String>,
     pub reason: Option<String>,
@@ -74,20 +74,20 @@ impl View for Token {
     }
 }
 
-/// A device has a token.
+/// A new device token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct TokenCreated {
-    /// Its position in the log.
+    /// The revision of the change.
     pub revision: u64,
-    /// The secret, where it was made for this.
+    /// The secret, if it was generated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// As it stands.
+    /// The token record.
     pub token: Token,
 }
 
 impl TokenCreated {
-    /// From the answer; `None`: it holds no token.
+    /// Converts a response. Returns `None` if it has no token.
     #[must_use]
     pub fn new(wire: v1::CreateTokenResponse) -> Option<TokenCreated> {
         let text = Some(wire.text).filter(|text| !text.is_empty());

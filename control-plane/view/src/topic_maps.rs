@@ -1,4 +1,4 @@
-//! Topics that all devices of a tenant call the same.
+//! Topic maps, which map a common topic to a per-device topic.
 use revoq_proto::v1;
 use serde::Serialize;
 
@@ -7,11 +7,11 @@ use super::{Fence, View, plural};
 /// A topic map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TopicMap {
-    /// Whose.
+    /// The tenant.
     pub tenant: String,
-    /// What clients call the topics.
+    /// The topics as clients name them.
     pub theirs: String,
-    /// What these are, with variables.
+    /// The topics that they map to, with variables.
     pub ours: String,
 }
 
@@ -32,21 +32,21 @@ impl View for TopicMap {
 /// A topic map was changed, or would be.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TopicMapChange {
-    /// Null on a dry run.
+    /// The revision of the change. Null for a dry run.
     pub revision: Option<u64>,
-    /// Dry run: sessions that are kept for clients that are away, and would end, ...
+    /// Dry run: persistent sessions of offline clients that would end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions_away: Option<u64>,
-    /// ... with the messages that wait in them.
+    /// Dry run: messages queued in those sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub messages_waiting: Option<u64>,
-    /// With `--wait`.
+    /// The fence, with `--wait`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
 }
 
 impl TopicMapChange {
-    /// From the answer.
+    /// Converts a response.
     #[must_use]
     pub fn new(dry_run: bool, wire: &v1::SetTopicMapResponse) -> TopicMapChange {
         let sum = |of: fn(&v1::SessionCount) -> u64| dry_run.then(|| wire.sessions.iter().map(of).sum());
@@ -58,7 +58,7 @@ impl TopicMapChange {
         }
     }
 
-    /// A sentence, without an end of line.
+    /// Returns a summary without a trailing newline.
     #[must_use]
     pub fn summary(&self) -> String {
         match self.revision {

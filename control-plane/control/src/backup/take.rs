@@ -37,7 +37,7 @@ pub(crate) fn take(contents: Contents, key: Arc<KeyEncryptionKey>, secret: Secre
     let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write(contents, &key, &secret, now, &sender) {
-            // This fails if the error is that the caller has gone.
+            // Sending fails too if the error was that the caller disconnected.
             let _ = sender.blocking_send(Err(error.into()));
         }
     });

@@ -45,7 +45,8 @@ pub(crate) async fn run(plane: Arc<Plane>, stop: CancellationToken) {
 }
 
 impl Plane {
-    /// Tries to verify the time at once if it is not verified yet, as after a reboot. Takes at most [`ROUND_TRIP_MAX`].
+    /// Tries to verify the time immediately if it is not verified yet, as after a reboot. Takes at most
+    /// [`ROUND_TRIP_MAX`].
     pub(crate) async fn verify_time(&self) {
         if self.clock.verified().is_none() {
             self.exchange_clocks().await;
@@ -109,8 +110,10 @@ impl Plane {
     }
 }
 
-/// Earlier releases lack the call, but their refusal carries their wall clock in the `Date` header (RFC 9110 section 6.6.1).
-/// That is truncated to seconds, so the middle of the second is returned.
+/// Reads a peer's wall clock from the `Date` header (RFC 9110 section 6.6.1) of its error response.
+///
+/// Earlier releases do not implement the call. The header is truncated to seconds, so this returns the middle
+/// of the second.
 fn http_date(status: &Status) -> Option<Millis> {
     let date = OffsetDateTime::parse(status.metadata().get("date")?.to_str().ok()?, &Rfc2822).ok()?;
     Some(Millis(u64::try_from(date.unix_timestamp()).ok()? * 1_000 + 500))

@@ -1,6 +1,7 @@
 //! Cluster time on this replica: the driver of [`ClusterTime`].
 //!
-//! `exchange` queries the other voters' clocks, `checkpoint` carries the time across restarts, and `skew` reports wrong clocks.
+//! `exchange` queries the other voters' clocks, `checkpoint` carries the time across restarts, and `skew`
+//! reports wrong clocks.
 
 mod checkpoint;
 mod exchange;

@@ -1,4 +1,4 @@
-//! Where values come from. Each keeps its origin, so that an error can name it.
+//! Configuration sources. Each value keeps its origin, so that an error can name it.
 
 use std::path::{Path, PathBuf};
 
@@ -45,26 +45,27 @@ pub(super) const KEYS: [&str; 29] = [
 
 /// The control plane of Revoq: one replica.
 ///
-/// The first start with an empty data folder founds a new cluster, or joins one when a join token is given. Replicas that are told of
-/// each other with --replicas found one cluster together. Later starts find the cluster in the data folder, and check that name and
-/// address are those of the first. Each flag has an environment variable with the prefix `REVOQ_CONTROL_`, and each but --config and
-/// --log a key in the file.
+/// The first start with an empty data directory bootstraps a new cluster, or joins one if a join token is
+/// given. Replicas that list each other in --replicas bootstrap one cluster together. Later starts load the
+/// cluster from the data directory, and check that the name and address are unchanged. Each flag has an
+/// environment variable with the prefix `REVOQ_CONTROL_`, and each except --config and --log has a key in the
+/// configuration file.
 #[derive(clap::Parser, Clone, Debug, Default)]
 #[command(name = "revoq-control", version)]
 pub struct Args {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "REVOQ_CONTROL_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Name of this replica: unique in the cluster, and lasting.
+    /// Name of this replica: permanent, and unique in the cluster.
     #[arg(long)]
     pub name: Option<String>,
-    /// Data folder.
+    /// Data directory.
     #[arg(long, value_name = "FOLDER")]
     pub data: Option<String>,
-    /// Address to listen on for gRPC [default: port 9440 of every address, which needs --advertise].
+    /// Address to listen on for gRPC [default: port 9440 on all interfaces, which needs --advertise].
     #[arg(long, value_name = "IP:PORT")]
     pub listen: Option<String>,
-    /// Where brokers and other replicas reach this one.
+    /// Address at which broker nodes and other replicas reach this replica.
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
     /// Address for health, metrics and root certificates over HTTP.
@@ -73,22 +74,22 @@ pub struct Args {
     /// Address for the web console and the REST API.
     #[arg(long, value_name = "IP:PORT")]
     pub web_listen: Option<String>,
-    /// Its server certificate, PEM; without one it must listen on a loopback address.
+    /// Server certificate for --web-listen (PEM); required unless that is a loopback address.
     #[arg(long, value_name = "FILE")]
     pub web_certificate: Option<String>,
-    /// The key of that, PEM.
+    /// Private key for --web-certificate (PEM).
     #[arg(long, value_name = "FILE")]
     pub web_key: Option<String>,
-    /// Names under which browsers may reach the console, besides `localhost` and addresses; the first is that of links.
+    /// Host names of the console, besides `localhost` and the listen address; sign-in links use the first.
     #[arg(long, value_name = "HOST[:PORT],…")]
     pub console_hosts: Option<String>,
     /// Name of a new cluster.
     #[arg(long, value_name = "NAME")]
     pub cluster: Option<String>,
-    /// All replicas of the cluster, the same on each; needs the key `secret`, in the file or the environment.
+    /// All replicas of the cluster, identical on each; needs `secret` in the file or the environment.
     #[arg(long, value_name = "NAME=HOST:PORT,…")]
     pub replicas: Option<String>,
-    /// Found the cluster from this backup; needs the key `secret` with which it was made.
+    /// Bootstrap the cluster from this backup; needs the `secret` of the cluster that was backed up.
     #[arg(long, value_name = "FILE")]
     pub restore: Option<String>,
     /// Join token, from `revoqctl cluster join`.
@@ -97,13 +98,13 @@ pub struct Args {
     /// Replicas of the cluster to join, separated by commas.
     #[arg(long, value_name = "HOST:PORT,…")]
     pub join_endpoints: Option<String>,
-    /// What to log, for example `info` or `revoq_control=debug,info`.
+    /// Log filter, for example `info` or `revoq_control=debug,info`.
     #[arg(long, value_name = "FILTER")]
     pub log: Option<String>,
 }
 
 impl Args {
-    /// What to log: the flag, the environment variable, or what an operator needs.
+    /// Returns the log filter from the flag, else from the environment, else the default.
     pub fn log_filter(&self) -> String {
         let variable = || std::env::var(format!("{ENVIRONMENT_PREFIX}LOG")).ok();
         self.log
@@ -140,14 +141,14 @@ pub(super) struct Value {
 
 impl Value {
     fn wrong(&self, remedy: impl Into<String>) -> Error {
-        // A token that is nearly right is still a secret.
+        // A malformed token is still a secret.
         let hidden = ["join.token", "secret", "broker_secret"].contains(&self.key.as_str());
         let value = if hidden { "…".to_owned() } else { shortened(&self.value) };
         Error::Config { origin: self.origin.clone(), key: self.key.clone(), value, remedy: remedy.into() }
     }
 }
 
-/// Reads all layers, later ones over earlier ones. `variable` reads the environment.
+/// Reads all layers; later ones override earlier ones. `variable` reads the environment.
 pub(super) fn load(args: &Args, variable: impl Fn(&str) -> Option<String>) -> Result<Config, Error> {
     let mut values = Vec::new();
     if let Some(path) = &args.config {
@@ -193,7 +194,7 @@ fn build(args: &Args, values: &[Value]) -> Result<Config, Error> {
     Ok(config)
 }
 
-/// Sets `values` in their order.
+/// Applies `values` in order.
 pub(super) fn take(config: &mut Config, values: &[Value]) -> Result<(), Error> {
     let mut each = values.iter();
     each.try_for_each(|value| config.set(&value.key, &value.value).map_err(|remedy| value.wrong(remedy)))
@@ -225,7 +226,7 @@ fn flatten(origin: &str, prefix: &str, table: &toml::Table, values: &mut Vec<Val
     Ok(())
 }
 
-/// Strings as they are, lists joined by commas, anything else as TOML writes it.
+/// Formats a value as text: strings unquoted, lists comma-separated, anything else as TOML.
 fn plain(value: &toml::Value) -> String {
     match value {
         toml::Value::String(text) => text.clone(),

@@ -17,61 +17,62 @@ use crate::founding::Roster;
 
 pub use layers::{Args, ENVIRONMENT_PREFIX};
 
-/// Where replicas listen for gRPC.
+/// The default gRPC port.
 const PORT: u16 = 9440;
 
 /// The configuration of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Its name in the cluster; unique there, and lasting.
+    /// The replica's name: permanent, and unique in the cluster.
     pub name: String,
-    /// Its data folder: identity, keys, state.
+    /// The data directory, which holds identity, keys and state.
     pub data: PathBuf,
-    /// Where it listens for gRPC. Default: port 9440 of every address. With port 0 one is drawn at the first start and kept in the
-    /// data folder.
+    /// The gRPC listen address. Defaults to port 9440 on all interfaces.
+    ///
+    /// With port 0, an ephemeral port is chosen at the first start and stored in the data directory.
     pub listen: SocketAddr,
-    /// `host:port` at which brokers and other replicas reach it; absent: where it listens.
+    /// The `host:port` at which broker nodes and other replicas connect. Defaults to the listen address.
     pub advertise: Option<String>,
-    /// Where it answers `/healthz`, `/readyz`, `/metrics` and root certificates over plain HTTP; absent: nowhere.
+    /// The plain HTTP address for `/healthz`, `/readyz`, `/metrics` and root certificates, if any.
     pub http_listen: Option<SocketAddr>,
-    /// Where it serves the web console and the REST API; absent: nowhere.
+    /// The address of the web console and the REST API, if any.
     pub web_listen: Option<SocketAddr>,
-    /// For TLS there. Without it only programs on this machine may connect.
+    /// The TLS files for `web_listen`. Without them it must be a loopback address.
     pub web_files: Option<ServerFiles>,
-    /// `host` or `host:port` by which browsers may reach the console, besides `localhost` and the listener's address. The first is that of
-    /// the links that `revoqctl console` gives.
+    /// The console's host names, as `host` or `host:port`, besides `localhost` and the listen address. Links
+    /// from `revoqctl console` use the first.
     pub console_hosts: Vec<String>,
-    /// The name of a new cluster; absent: `revoq`. Only the first start of the first replica reads it.
+    /// The name of a new cluster, `revoq` by default. Read only when bootstrapping.
     pub cluster: Option<String>,
-    /// Settings that a new cluster has from the start; read like `cluster`.
+    /// The initial settings of a new cluster. Read only when bootstrapping.
     pub settings: Vec<(String, String)>,
-    /// All replicas of the cluster, this one among them, and what they share. With it they find each other, and nobody has to say which one
-    /// founds the cluster.
+    /// All replicas of the cluster, including this one. They discover each other and agree on which one
+    /// bootstraps the cluster.
     pub replicas: Option<Roster>,
-    /// See `replicas`.
+    /// The secret that the `replicas` share.
     pub secret: Option<Secret>,
-    /// Broker nodes that know it join by themselves.
+    /// The secret with which broker nodes join without a token.
     pub broker_secret: Option<Secret>,
-    /// A backup with which the cluster begins, where this replica founds it.
+    /// The backup to restore if this replica bootstraps the cluster.
     pub restore: Option<PathBuf>,
-    /// How to join an existing cluster; only the first start reads it. Absent: a new cluster.
+    /// How to join an existing cluster; read only at the first start. `None` bootstraps a new cluster.
     pub join: Option<Join>,
-    /// Times.
+    /// Intervals and timeouts.
     pub timings: Timings,
     /// Limits.
     pub limits: Limits,
 }
 
-/// A server certificate with its chain, and its key, PEM. They may be renewed in place.
+/// The PEM files of a server certificate chain and its key. They may be renewed in place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerFiles {
     /// The certificate, leaf first.
     pub certificate: PathBuf,
-    /// Its key.
+    /// The private key.
     pub key: PathBuf,
 }
 
-/// What differs from clusters of releases without these settings, which have never set them.
+/// The settings in which a new cluster differs from one created before these settings existed.
 fn new_settings() -> Vec<(String, String)> {
     [("anonymous", "allow"), ("sessions", "replicated")].map(|(key, value)| (key.into(), value.into())).into()
 }
@@ -81,7 +82,7 @@ fn new_settings() -> Vec<(String, String)> {
 pub struct Join {
     /// From `revoqctl cluster join`.
     pub token: String,
-    /// `host:port` of replicas, any order.
+    /// The `host:port` of replicas, in any order.
     pub endpoints: Vec<String>,
 }
 
@@ -92,17 +93,17 @@ impl std::fmt::Debug for Join {
     }
 }
 
-/// Times of a replica.
+/// Intervals and timeouts of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// Between two heartbeats of the leader.
+    /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// A follower that hears nothing of the leader for `election_max`, and then for a time between these two, stands for
-    /// election.
+    /// A follower starts an election after the leader has been silent for `election_max` plus a time between
+    /// `election_min` and `election_max`.
     pub election_min: Duration,
     /// See `election_min`.
     pub election_max: Duration,
-    /// Between two comparisons of the replicas' states.
+    /// The interval between comparisons of the replicas' states.
     pub compare: Duration,
     /// A TLS handshake that takes longer is dropped.
     pub handshake_timeout: Duration,
@@ -126,7 +127,7 @@ impl Default for Timings {
 /// Limits of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// gRPC connections open at a time; more wait unaccepted.
+    /// The maximum number of open gRPC connections. Further ones wait in the listen backlog.
     pub connections: usize,
     /// TLS handshakes in flight; more are dropped.
     pub handshakes: usize,
@@ -136,9 +137,9 @@ pub struct Limits {
     pub log_bytes: Option<u64>,
     /// Raft log entries between two compactions.
     pub snapshot_logs: u64,
-    /// Change rows kept for watchers that resume.
+    /// The number of change rows retained for watchers that resume.
     pub changes_kept: u64,
-    /// Of those, the newest that are kept in memory too, encoded once for all watchers; never more than 32 MiB.
+    /// The number of recent change rows cached in memory, encoded once for all watchers. At most 32 MiB.
     pub changes_in_memory: usize,
 }
 
@@ -185,12 +186,12 @@ impl Config {
         layers::load(args, |name| std::env::var(name).ok())
     }
 
-    /// Takes over what a file says, which need not be everything: [`Config::check`] tells what is wrong in the end.
+    /// Applies a file, which may be partial. Call [`Config::check`] afterwards to validate the result.
     pub fn read(&mut self, file: &Path) -> Result<(), Error> {
         layers::take(self, &layers::file(file)?)
     }
 
-    /// Checks what single values cannot tell.
+    /// Checks the constraints between values.
     pub fn check(&self) -> Result<(), Error> {
         if self.name.parse::<NodeName>().is_err() {
             let remedy = "give the replica a name of 1 to 64 letters, digits and . _ : @ -";
@@ -215,13 +216,13 @@ impl Config {
         Ok(())
     }
 
-    /// What the operator says of where others reach this replica.
+    /// Returns the advertised address, if one is configured.
     pub(crate) fn advertised(&self) -> Option<&str> {
         let listed = || self.replicas.as_ref().and_then(|replicas| replicas.address(&self.name));
         self.advertise.as_deref().or_else(listed)
     }
 
-    /// Whether a replica without data may find a cluster that has it join.
+    /// Whether this replica can join an existing cluster when it has no data.
     pub(crate) fn can_join(&self) -> bool {
         let has_token = self.join.as_ref().is_some_and(|join| !join.token.is_empty());
         has_token || (self.replicas.is_some() && self.secret.is_some())
@@ -270,7 +271,7 @@ impl Config {
         }
     }
 
-    /// One value by its key; the error is the remedy.
+    /// Sets one value by its key. The error is the remedy.
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         match key {
             "name" => value.parse::<NodeName>().map(|_| self.name = value.to_owned()).map_err(text),
@@ -319,7 +320,7 @@ impl Config {
     }
 }
 
-/// A value that does not fit the others.
+/// Returns the error for a value that conflicts with others.
 fn wrong(key: &str, value: &str, remedy: &str) -> Result<(), Error> {
     let (origin, key) = ("configuration".to_owned(), key.to_owned());
     Err(Error::Config { origin, key, value: value.to_owned(), remedy: remedy.to_owned() })
@@ -340,7 +341,7 @@ fn file(value: &str) -> Result<PathBuf, String> {
     if value.is_empty() { Err("expected a file".to_owned()) } else { Ok(PathBuf::from(value)) }
 }
 
-/// Names separated by commas, as people type them.
+/// Parses comma-separated host names, ignoring case, whitespace and trailing slashes.
 fn hosts(value: &str) -> Result<Vec<String>, String> {
     let hosts: Vec<_> =
         value.split(',').map(|host| host.trim().trim_end_matches('/').to_ascii_lowercase()).collect();

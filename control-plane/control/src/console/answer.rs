@@ -1,4 +1,4 @@
-//! What handlers answer with.
+//! Extractors and response types of the console's handlers.
 
 use axum::extract::rejection::{FormRejection, PathRejection, QueryRejection};
 use axum::extract::{FromRequest, FromRequestParts};
@@ -18,22 +18,22 @@ pub(super) fn answer(markup: Markup) -> Answer {
     Ok(Html(markup.into_string()))
 }
 
-/// What the address names.
+/// The path parameters.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(Problem))]
 pub(super) struct Path<T>(pub(super) T);
 
-/// What stands behind `?`.
+/// The query parameters.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(Problem))]
 pub(super) struct Query<T>(pub(super) T);
 
-/// What a form sends.
+/// The form body.
 #[derive(FromRequest)]
 #[from_request(via(axum::extract::Form), rejection(Problem))]
 pub(super) struct Form<T>(pub(super) T);
 
-/// A page that says what is wrong, and what to do next.
+/// An error page with an optional remedy.
 #[derive(Debug)]
 pub(super) struct Problem {
     pub(super) status: StatusCode,
@@ -46,7 +46,7 @@ impl Problem {
         Problem { status, text: text.into(), remedy: None }
     }
 
-    /// As a part of a page.
+    /// Renders the error as a page fragment.
     pub(super) fn part(&self) -> Markup {
         html! {
             div .problem role="alert" {
@@ -105,7 +105,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// Messages begin small, because they are parts of others.
+/// Capitalizes and punctuates an error message. Messages are lower case so that they can be nested.
 pub(super) fn sentence(text: &str) -> String {
     let mut characters = text.chars();
     let first = characters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();

@@ -14,13 +14,13 @@ use super::{Console, Problem, link, parts};
 use crate::access::Caller;
 
 const ROWS: usize = 50;
-/// Entries that are verified at a time: the rest is `revoqctl audit verify`'s.
+/// The maximum number of entries that the console verifies. `revoqctl audit verify` covers the whole log.
 const VERIFIED_MAX: u64 = 100_000;
 const PAGE: usize = 1_000;
 
 #[derive(Deserialize)]
 pub(super) struct Wanted {
-    /// In actor, action or subject.
+    /// A substring of the actor, action or subject.
     #[serde(default)]
     text: String,
     #[serde(default)]
@@ -70,7 +70,7 @@ pub(super) fn entries(entries: impl Iterator<Item = AuditEntry>) -> Markup {
     parts::table("Changes", ["Time", "Actor", "Action", "Subject", "What changed", "Revision"], rows)
 }
 
-/// With the way to the device that it names.
+/// Renders a subject, with a link if it names a device.
 pub(super) fn subject(subject: &str) -> Markup {
     let named =
         subject.split_once("device ").and_then(|(before, name)| Some((before, name.split_once('/')?)));
@@ -82,13 +82,13 @@ pub(super) fn subject(subject: &str) -> Markup {
     }
 }
 
-/// Whether the newest entries follow from each other.
+/// Verifies the hash chain of the newest entries.
 pub(super) async fn verify(State(console): State<Console>, browser: SignedIn) -> Answer {
     if matches!(browser.caller(), Caller::Administrator { tenant: Some(_), .. }) {
         let text = "Only those who see the whole log can verify it: the hashes go through all entries.";
         return Err(Problem::new(axum::http::StatusCode::FORBIDDEN, text));
     }
-    // Asks whether the caller may read the log.
+    // This call also authorizes the caller to read the log.
     let last = console.api.operations.latest_audit(&browser.caller(), 0, 1, "").await?.last;
     let reader = console.api.operations.plane.stale_read()?;
     let first = last.saturating_sub(VERIFIED_MAX);

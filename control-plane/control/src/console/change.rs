@@ -1,4 +1,4 @@
-//! Stops a device or a credential, or lets it in again: first what that does, then the change.
+//! Changes the state of a device or credential, after previewing the effect.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
@@ -18,7 +18,7 @@ use crate::access::Caller;
 use crate::api::ask;
 use crate::rest::Reason;
 
-/// A change that somebody thinks about. It is in the address of its page.
+/// A proposed change, from the query string.
 #[derive(Deserialize)]
 pub(super) struct Change {
     transition: Transition,
@@ -28,7 +28,7 @@ pub(super) struct Change {
     name: String,
 }
 
-/// What somebody adds who has decided on it.
+/// The form fields that confirm a change.
 #[derive(Default, Deserialize)]
 pub(super) struct Decision {
     #[serde(default)]
@@ -58,7 +58,7 @@ enum Kind {
     Label,
 }
 
-/// Where one thinks about a change.
+/// Returns the URL of a change's preview page.
 pub(super) fn address(transition: &str, kind: &str, tenant: &str, name: &str) -> String {
     link::with("/change", &[("transition", transition), ("kind", kind), ("tenant", tenant), ("name", name)])
 }
@@ -88,7 +88,7 @@ impl Transition {
         }
     }
 
-    /// On the button.
+    /// The button label.
     fn verb(self) -> &'static str {
         match self {
             Transition::Suspend => "Stop",
@@ -142,7 +142,7 @@ impl Change {
         }
     }
 
-    /// Without a decision it only counts.
+    /// Requests the change, or a dry run if there is no `decision`.
     async fn ask(
         &self,
         console: &Console,
@@ -163,7 +163,7 @@ impl Change {
     }
 }
 
-/// What the change would do.
+/// Previews the effect of a change.
 pub(super) async fn page(
     State(console): State<Console>,
     browser: SignedIn,
@@ -173,7 +173,7 @@ pub(super) async fn page(
     let rehearsed = change.ask(&console, &browser, None).await;
     let can_go_on = match &rehearsed {
         Ok(_) => true,
-        // A broker node that doesn't answer is one more reason to act.
+        // An unresponsive broker node must not block the change.
         Err(problem) => problem.status == StatusCode::SERVICE_UNAVAILABLE,
     };
     let (verb, subject) = (change.transition.verb(), change.subject());
@@ -219,7 +219,7 @@ fn effect(change: &Change, rehearsed: v1::TransitionResponse) -> Markup {
     }
 }
 
-/// How long it can take until it is true everywhere.
+/// Explains how long the change can take to become effective everywhere.
 async fn bound(console: &Console, caller: Caller) -> Result<Markup, Problem> {
     let settings =
         ask(caller, v1::ListSettingsRequest {}, |request| console.api.list(request)).await?.settings;
@@ -234,7 +234,7 @@ async fn bound(console: &Console, caller: Caller) -> Result<Markup, Problem> {
     })
 }
 
-/// It is sent to the address of the page.
+/// Renders the confirmation form, which posts to the page's own URL.
 fn form(transition: Transition, back: &str) -> Markup {
     html! {
         form .decide method="post" {
@@ -259,15 +259,15 @@ fn form(transition: Transition, back: &str) -> Markup {
     }
 }
 
-/// The page that led here.
+/// Returns the path of the referring page.
 fn back(headers: &HeaderMap) -> String {
     let from = headers.get(header::REFERER).and_then(|from| from.to_str().ok()?.parse::<Uri>().ok());
     let path = from.as_ref().map_or("/", Uri::path);
-    // What begins with two of them names another host.
+    // A leading `//` would link to another host.
     if path.starts_with("//") { "/".to_owned() } else { path.to_owned() }
 }
 
-/// Makes the change, and shows how it becomes true.
+/// Makes the change and shows its fence.
 pub(super) async fn make(
     State(console): State<Console>,
     browser: SignedIn,

@@ -1,4 +1,4 @@
-//! Authorities, root certificates, and whether clients must show a certificate.
+//! Authorities, certificates and the client certificate requirement.
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -83,7 +83,7 @@ const STATES: [(&str, v1::State); 5] = [
     ("revoked", v1::State::Revoked),
 ];
 
-/// The newest first, as the control plane lists them.
+/// Renders a page of certificates, newest first.
 async fn certificates(
     console: &Console,
     browser: &SignedIn,
@@ -126,7 +126,7 @@ async fn certificates(
     })
 }
 
-/// Links, and not a form: what a value does is shown before it is set.
+/// Renders links instead of a form, so that a value's effect is previewed before it is set.
 fn switch(setting: &Setting) -> Markup {
     html! {
         section {
@@ -172,7 +172,8 @@ fn listed(authorities: &[Authority]) -> Markup {
     }
 }
 
-/// Of an authority; `-/-` is the cluster's own, which signs the certificates of broker nodes.
+/// Serves an authority's root certificate. `-/-` is the cluster authority, which signs the certificates of
+/// broker nodes.
 pub(super) async fn root(
     State(console): State<Console>,
     browser: SignedIn,

@@ -1,4 +1,4 @@
-//! A device: why it is connected or not, its credentials, and how to stop it.
+//! The device page: connection status, credentials and actions.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::api::ask;
 use crate::error::Error;
 
 const SESSIONS: u32 = 20;
-/// Per broker node, for all devices of the tenant.
+/// The number of refusals fetched per broker node, across all devices of the tenant.
 const REFUSALS: u32 = 500;
 const REFUSALS_SHOWN: usize = 5;
 
@@ -120,7 +120,7 @@ fn about(device: &Device) -> Markup {
     parts::facts(&facts)
 }
 
-/// A row for each, whatever its kind is.
+/// Renders certificates, passwords and tokens in one table.
 fn credentials(device: &DeviceDetails) -> Markup {
     let tenant = &device.device.tenant;
     let row =
@@ -159,7 +159,7 @@ fn credentials(device: &DeviceDetails) -> Markup {
     }
 }
 
-/// What a broker node looks at, for the certificate that was used last.
+/// Renders a broker node's checks for the most recently used certificate.
 async fn checks(console: &Console, caller: &Caller, device: &DeviceDetails) -> Result<Markup, Problem> {
     let Some(latest) = device.all_certificates.iter().max_by_key(|one| (one.last_used, one.issued)) else {
         return Ok(html! {});

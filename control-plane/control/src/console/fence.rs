@@ -1,4 +1,4 @@
-//! Whether a change is effective everywhere: a row for each broker node, as it confirms, and years later as it was.
+//! The fence page: each broker node's confirmation of a change, live or from history.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -68,7 +68,7 @@ pub(super) async fn live(
     })
 }
 
-/// As it stands, and whether it goes on.
+/// Renders the current state of a fence. Also returns whether it is still in progress.
 async fn fence(console: &Console, caller: &Caller, revision: u64) -> Result<(Markup, bool), Problem> {
     let asked = v1::FenceRequest { revision };
     let mut updates = ask(caller.clone(), asked, |request| console.api.fence(request)).await?;
@@ -115,7 +115,7 @@ fn row(node: &FenceNode) -> [Markup; 5] {
     ]
 }
 
-/// Nothing for 0: a later leader has not seen it itself.
+/// Formats a latency. Empty for 0, which means that an earlier leader received the confirmation.
 fn milliseconds(micros: u64) -> String {
     match micros {
         0 => String::new(),

@@ -1,4 +1,4 @@
-//! Finds a device, a label, a credential or a client by what people have at hand.
+//! Searches for a device, label, credential or client.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -24,7 +24,7 @@ pub(super) struct Sought {
     q: String,
 }
 
-/// A device that something belongs to.
+/// The device that owns a matching credential.
 struct Owner {
     what: String,
     tenant: String,
@@ -62,7 +62,7 @@ async fn devices(
     Ok(found.iter().map(|device| Device::from(v1::Device::from(device))).collect())
 }
 
-/// Of a username, and of an id or fingerprint of a certificate or token. Most texts are none.
+/// Looks up `text` as a username, a certificate id or fingerprint, and a token id. Misses are ignored.
 async fn owners(console: &Console, caller: &Caller, tenant: &str, text: &str) -> Vec<Owner> {
     let mut owners = Vec::new();
     let name = v1::PasswordName { tenant: tenant.to_owned(), username: text.to_owned() };
@@ -100,7 +100,7 @@ async fn owners(console: &Console, caller: &Caller, tenant: &str, text: &str) ->
     owners
 }
 
-/// Of a client identifier.
+/// Returns the sessions with a client identifier.
 async fn sessions(console: &Console, caller: &Caller, client_id: &str) -> Result<SessionList, Problem> {
     if client_id.is_empty() {
         return Ok(SessionList { total: 0, missing: Vec::new(), items: Vec::new() });

@@ -1,4 +1,4 @@
-//! What holds for every request: it came to us under a name of ours, and whatever changes something came from a page of ours.
+//! Checks `Host` on every request and `Origin` on mutating ones, and adds security headers.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::{Console, Problem};
 
-/// Nothing from elsewhere, nothing inline; no other site frames a page.
+/// The content security policy: same-origin resources only, nothing inline, and no framing.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self' data:; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
@@ -34,8 +34,10 @@ pub(super) async fn guard(State(console): State<Console>, request: Request, next
     response
 }
 
-/// Another site can make a browser call any address, also by giving its own name our address. It can't make it say where the call comes
-/// from, or under which name, otherwise than it is.
+/// Rejects DNS rebinding and cross-site request forgery.
+///
+/// Another site can make a browser send a request to any address, also by resolving its own name to ours, but
+/// it cannot forge `Origin` or `Host`.
 fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let host = text(header::HOST).and_then(|host| host.parse::<Authority>().ok());

@@ -1,4 +1,4 @@
-//! Gives a device a certificate. A key that is made here is in the answer, and nowhere else.
+//! Issues a device certificate. A generated key appears only in the response.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -18,7 +18,7 @@ use super::signed_in::SignedIn;
 use super::{Console, Problem, link, parts};
 use crate::api::ask;
 
-/// A shorter one protects nothing.
+/// The minimum length of a PKCS#12 password. A shorter one offers no protection.
 const PASSWORD_CHARACTERS_MIN: usize = 8;
 
 #[derive(Deserialize)]
@@ -35,10 +35,10 @@ pub(super) struct Wanted {
     device: String,
     #[serde(default)]
     valid_for: String,
-    /// PEM. Empty: a key is made here.
+    /// A signing request in PEM. If empty, a key is generated.
     #[serde(default)]
     csr: String,
-    /// For a PKCS#12 file. Empty: PEM files.
+    /// The password of a PKCS#12 file. If empty, PEM files are returned.
     #[serde(default)]
     password: String,
 }
@@ -80,7 +80,7 @@ pub(super) async fn issue(
     Form(wanted): Form<Wanted>,
 ) -> Answer {
     let issued = files(&console, &browser, wanted).await?;
-    // The script puts it into the page of the form. So nothing is issued again when that is reloaded.
+    // The script inserts this fragment into the form's page, so a reload does not issue another certificate.
     if headers.contains_key("x-part") {
         return answer(issued);
     }
@@ -150,7 +150,7 @@ fn check(csr: &str, password: &str) -> Result<(), Problem> {
     }
 }
 
-/// 0: as is usual.
+/// Parses a validity period into milliseconds. Empty text gives 0, which selects the default.
 pub(super) fn ttl(text: &str) -> Result<u64, Problem> {
     if text.trim().is_empty() {
         return Ok(0);

@@ -1,11 +1,11 @@
-//! What stands around every page.
+//! The layout that all pages share.
 
 use maud::{DOCTYPE, Markup, html};
 
 use super::signed_in::SignedIn;
 use crate::access::Caller;
 
-/// The pages that stand in the menu.
+/// The pages in the menu.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
     Now,
@@ -56,7 +56,7 @@ pub(super) fn page(place: Place, title: &str, browser: &SignedIn, content: Marku
     whole(title, top, content)
 }
 
-/// A page for those who are not signed in.
+/// A page without navigation, for errors and signed-out visitors.
 pub(super) fn bare(title: &str, content: Markup) -> Markup {
     whole(title, html! { header { a .brand href="/" { "Revoq" } } }, content)
 }

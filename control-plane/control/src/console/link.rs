@@ -1,11 +1,11 @@
-//! Addresses of pages.
+//! Builds page URLs.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// What stands in an address as it is.
+/// Everything except the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// A text as one part of a path, or as a value behind `?`.
+/// Percent-encodes a path segment or query value.
 pub(super) fn escaped(text: &str) -> impl std::fmt::Display + '_ {
     utf8_percent_encode(text, ESCAPED)
 }
@@ -15,7 +15,7 @@ pub(super) fn device(tenant: &str, name: &str) -> String {
     format!("/devices/{}/{}", escaped(tenant), escaped(name))
 }
 
-/// An address with values behind `?`; empty ones are left out.
+/// Appends a query string to `path`, omitting empty values.
 pub(super) fn with(path: &str, values: &[(&str, &str)]) -> String {
     let given = values.iter().filter(|(_, value)| !value.is_empty());
     let pairs: Vec<_> = given.map(|(name, value)| format!("{name}={}", escaped(value))).collect();

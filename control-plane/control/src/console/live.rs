@@ -1,4 +1,4 @@
-//! Parts of pages that follow the cluster: rendered anew, and sent when they differ.
+//! Live page fragments, which are rendered periodically and sent when they change.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,14 +16,14 @@ use super::signed_in::SignedIn;
 use super::{Console, Problem};
 use crate::counts::Limit;
 
-/// Between two looks.
+/// The interval between renders.
 const LOOK: Duration = Duration::from_millis(500);
-/// Between two looks at whether the browser is still signed in.
+/// The interval between checks that the browser is still signed in.
 const CHECK: Duration = Duration::from_secs(10);
-/// Parts that are followed at a time.
+/// The maximum number of concurrent live fragments.
 const SEATS: usize = 256;
 
-/// How many more parts of pages can follow the cluster.
+/// The free slots for live fragments.
 #[derive(Clone)]
 pub(crate) struct Seats(Arc<Semaphore>);
 
@@ -50,7 +50,8 @@ struct Followed<F> {
     _seat: OwnedSemaphorePermit,
 }
 
-/// Sends a part of a page whenever it has changed, as long as the browser is signed in. `render` also says whether it may change again.
+/// Sends a fragment whenever it changes, while the browser is signed in. `render` also returns whether the
+/// fragment may change again.
 pub(super) fn follow<F, R>(console: Console, browser: SignedIn, render: F) -> Response
 where
     F: Fn() -> R + Send + 'static,
@@ -65,12 +66,12 @@ where
     Sse::new(events).keep_alive(KeepAlive::default()).into_response()
 }
 
-/// What a page waits for: the part that follows the cluster brings the rest.
+/// The timeout for the initial render. The live fragment fills in any late data.
 pub(super) const AT_ONCE: Duration = Duration::from_millis(250);
-/// What that part waits for.
+/// The timeout for a live fragment: none.
 pub(super) const ALL: Duration = Duration::MAX;
 
-/// An answer, if it comes in time. A node that is down can hold one up.
+/// Returns the response, or `None` on timeout. A node that is down can delay a response.
 pub(super) async fn within<T, E>(
     patience: Duration,
     answer: impl Future<Output = Result<T, E>>,
@@ -84,7 +85,7 @@ where
     }
 }
 
-/// Passes events on, as long as the browser is signed in.
+/// Forwards events while the browser is signed in.
 pub(super) fn pass_on(
     console: Console,
     browser: SignedIn,
@@ -116,7 +117,7 @@ where
     F: Fn() -> R,
     R: Future<Output = Result<(Markup, bool), Problem>>,
 {
-    /// `None`: nothing more comes.
+    /// Returns the next event, or `None` when the stream ends.
     async fn next(&mut self) -> Option<Event> {
         while !self.over {
             if self.sent.is_some() {
@@ -131,12 +132,12 @@ where
             }
             let (part, goes_on) = match (self.render)().await {
                 Ok((markup, goes_on)) => (markup.into_string(), goes_on),
-                // The cluster may answer again in a moment.
+                // The error may be transient.
                 Err(problem) => (problem.part().into_string(), true),
             };
             self.over = !goes_on;
             if self.over || self.sent.as_ref() != Some(&part) {
-                // As JSON, whatever line ends are in the texts of users.
+                // JSON escapes line breaks in user text, which would otherwise split the event.
                 let event = Event::default().event(if self.over { "last" } else { "part" }).json_data(&part);
                 self.sent = Some(part);
                 return event.ok();

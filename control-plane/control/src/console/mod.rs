@@ -1,7 +1,7 @@
-//! The console: pages for people, over the same services and [operations](crate::operations) as gRPC and REST. It decides nothing.
+//! The web console, over the same services and [operations](crate::operations) as gRPC and REST.
 //!
-//! Pages are complete without the script, but for signing in, charts, and parts that follow the cluster live. Names and texts of users reach
-//! a page through `maud` alone, which escapes them.
+//! It makes no decisions of its own. Pages work without JavaScript, except for sign-in, charts and live
+//! updates. User-supplied text reaches a page only through `maud`, which escapes it.
 
 mod answer;
 mod audit;
@@ -43,20 +43,20 @@ use crate::metrics::Metrics;
 use answer::Problem;
 pub(crate) use live::Seats;
 
-/// A form holds a signing request at most.
+/// The largest form holds a signing request.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
-/// What the pages need.
+/// The handlers' shared state.
 #[derive(Clone)]
 pub(crate) struct Console {
     pub(crate) api: Api,
     pub(crate) access: Arc<Access>,
     pub(crate) metrics: Arc<Metrics>,
-    /// Besides those of this machine, see [`guard`].
+    /// The accepted host names besides loopback ones. See [`guard`].
     pub(crate) hosts: Arc<[String]>,
-    /// For parts of pages that follow the cluster.
+    /// The slots for live fragments.
     pub(crate) seats: Seats,
-    /// Ends those.
+    /// Ends the streams of live fragments.
     pub(crate) shutdown: CancellationToken,
 }
 
@@ -94,7 +94,7 @@ pub(crate) fn router(console: Console) -> Router {
         .with_state(console)
 }
 
-/// They change with the program, so browsers ask again.
+/// Serves a static asset. Assets change with the binary, so browsers must revalidate them.
 fn asset(kind: &'static str, text: &'static str) -> impl IntoResponse {
     let kind = HeaderValue::from_static(kind);
     ([(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, HeaderValue::from_static("no-cache"))], text)

@@ -1,4 +1,4 @@
-//! The first page: how things are.
+//! The overview page.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use crate::access::Caller;
 use crate::api::ask;
 use crate::kept_fences;
 
-/// Of each broker node.
+/// The number of refusals fetched per broker node.
 const REFUSALS: u32 = 100;
 const CHANGES: usize = 8;
 const FENCES_MAX: usize = 20;
@@ -73,7 +73,7 @@ async fn now(console: &Console, caller: &Caller, patience: Duration) -> Result<M
     })
 }
 
-/// For those who see one tenant alone.
+/// Renders the session count for a caller that is limited to one tenant.
 async fn own_sessions(console: &Console, caller: &Caller) -> Result<Markup, Problem> {
     let one = v1::ListSessionsRequest { limit: 1, ..Default::default() };
     let sessions = ask(caller.clone(), one, |request| console.api.list(request)).await?;

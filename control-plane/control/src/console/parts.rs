@@ -1,16 +1,16 @@
-//! What several pages are made of.
+//! Fragments that several pages share.
 
 use maud::{Markup, Render, html};
 use revoq_view::{Timestamp, time_span};
 
 use super::link;
 
-/// Digits of an identifier that are shown where it stands among other texts.
+/// The number of digits shown of an abbreviated identifier.
 const DIGITS: usize = 8;
-/// From so many on it is one.
+/// The minimum number of hexadecimal digits that count as an identifier.
 const IDENTIFIER: usize = 32;
 
-/// A text of ours, with commands and names between backticks.
+/// Renders one of our messages, with backticked spans as code.
 pub(super) fn prose(text: &str) -> Markup {
     html! {
         @for (place, part) in text.split('`').enumerate() {
@@ -24,7 +24,7 @@ pub(super) fn warnings(warnings: &[String]) -> Markup {
     html! { @for warning in warnings { p .warning { "Warning: " (prose(warning)) "." } } }
 }
 
-/// A text with the beginnings of its long identifiers; the whole of one shows when it is pointed at.
+/// Renders text with long identifiers abbreviated. A tooltip shows each in full.
 pub(super) fn short(text: &str) -> Markup {
     html! {
         @for (place, word) in text.split(' ').enumerate() {
@@ -38,7 +38,7 @@ pub(super) fn short(text: &str) -> Markup {
     }
 }
 
-/// A state as a word; the colour only helps.
+/// Renders a state as a word, so that colour is never the only cue.
 pub(super) fn state(name: &str) -> Markup {
     let tone = match name {
         "active" | "fresh" | "leader" | "follower" | "confirmed" | "ok" => "good",
@@ -49,19 +49,19 @@ pub(super) fn state(name: &str) -> Markup {
     html! { span .state .(tone) { (name) } }
 }
 
-/// A time to the second, and nothing where there is none.
+/// Renders a time to the second, or nothing if it is absent.
 pub(super) fn time(time: Timestamp) -> Markup {
     let text = time.to_string();
     html! { @if !text.is_empty() { time datetime=(text) { (text.replace('T', " ").replace('Z', " UTC")) } } }
 }
 
-/// How long ago that was.
+/// Formats a time relative to `now`.
 pub(super) fn ago(time: Timestamp, now: revoq_credentials::Millis) -> String {
     let Some(time) = time.0 else { return String::new() };
     format!("{} ago", time_span(now.0.saturating_sub(time.0)))
 }
 
-/// A table that scrolls by itself where the screen is narrow. On a phone each row is a list, with the heads before the cells.
+/// Renders a table that scrolls on narrow screens. On a phone, each row becomes a list of labelled cells.
 pub(super) fn table<const N: usize>(
     name: &str,
     heads: [&str; N],
@@ -81,7 +81,7 @@ pub(super) fn table<const N: usize>(
     }
 }
 
-/// A number as people read it: 1,234,567.
+/// Formats a number with thousands separators: 1,234,567.
 pub(super) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let separated = digits.char_indices().flat_map(|(place, digit)| {
@@ -91,17 +91,17 @@ pub(super) fn grouped(number: u64) -> String {
     separated.collect()
 }
 
-/// A cell with nothing but a text or a number.
+/// Renders a plain table cell.
 pub(super) fn cell(content: impl Render) -> Markup {
     html! { (content) }
 }
 
-/// What to do where there is nothing yet.
+/// Renders an empty state, with an optional command to run.
 pub(super) fn empty(text: &str, command: &str) -> Markup {
     html! { div .empty { p { (text) } @if !command.is_empty() { pre { code { (command) } } } } }
 }
 
-/// A device by its name, with the tenant where that isn't the one whose page this is.
+/// Renders a link to a device's page.
 pub(super) fn device(tenant: &str, name: &str) -> Markup {
     html! { a href=(link::device(tenant, name)) { (name) } }
 }
@@ -111,13 +111,13 @@ pub(super) fn facts(facts: &[(&str, Markup)]) -> Markup {
     html! { dl { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } } }
 }
 
-/// The way to the next page of a list.
+/// Renders the link to the next page of a list, if there is one.
 pub(super) fn more(path: &str, values: &[(&str, &str)], next: &str) -> Markup {
     let address = link::with(path, &[values, &[("cursor", next)]].concat());
     html! { @if !next.is_empty() { p { a href=(address) { "More" } } } }
 }
 
-/// A file that the browser saves. It is in the page, and nowhere else.
+/// Renders a download link. The content is embedded as a data URL and never stored.
 pub(super) fn download(name: &str, content: &[u8]) -> Markup {
     use base64::Engine as _;
     let data = base64::prelude::BASE64_STANDARD.encode(content);

@@ -1,4 +1,4 @@
-//! What clients of a tenant may publish and subscribe to.
+//! The policies of a tenant.
 
 use axum::extract::State;
 use maud::html;

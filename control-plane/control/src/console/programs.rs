@@ -1,4 +1,4 @@
-//! Programs that use the REST API, and their tokens.
+//! API tokens and administrators.
 
 use axum::extract::State;
 use axum::http::HeaderMap;
@@ -72,7 +72,7 @@ fn table(name: &str, all: &[Administrator], removable: bool) -> Markup {
     parts::table(name, ["Name", "Role", "Tenant", "Valid until", "Change"], rows)
 }
 
-/// Asks first: a program without its token stands still.
+/// Renders a remove button with a confirmation dialog, because removal locks the API client out.
 fn removal(Administrator { name, tenant, .. }: &Administrator) -> Markup {
     let path = format!("/access/{}/remove", link::escaped(name));
     let (id, action) = match tenant {

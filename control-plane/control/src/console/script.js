@@ -1,7 +1,7 @@
 "use strict";
-// What pages can't do by themselves. They work without it, but for signing in.
+// Progressive enhancements. Apart from sign-in, charts and live updates, pages work without this script.
 
-// `/` goes to the search, as on many sites.
+// `/` focuses the search field.
 document.addEventListener("keydown", (event) => {
   const typing = event.target.closest("input, textarea, select");
   if (event.key === "/" && !typing && !event.ctrlKey && !event.metaKey && !event.altKey) {
@@ -10,14 +10,14 @@ document.addEventListener("keydown", (event) => {
   }
 });
 
-// Browsers of before 2025 don't open a dialog by its button alone.
+// Browsers from before 2025 do not support `commandfor`.
 document.addEventListener("click", (event) => {
   const button = event.target.closest("button[commandfor]");
   const dialog = button && document.getElementById(button.getAttribute("commandfor"));
   if (dialog && !dialog.open && !("commandForElement" in button)) dialog.showModal();
 });
 
-// The secret of a link stands behind `#`, which no server and no log sees.
+// The link's secret is in the URL fragment, so it appears in no request URL or log.
 const signIn = document.getElementById("sign-in");
 if (signIn && location.hash.length > 1) {
   signIn.elements.link.value = location.hash.slice(1);
@@ -25,7 +25,7 @@ if (signIn && location.hash.length > 1) {
   signIn.submit();
 }
 
-// Parts that follow the cluster. Whoever is at a link in one of them stays there.
+// Replaces a live fragment, preserving focus and scroll positions.
 function replace(part, markup) {
   const at = part.contains(document.activeElement) ? document.activeElement : null;
   const scrolled = [...part.querySelectorAll(".wide")].map((table) => table.scrollLeft);
@@ -39,7 +39,7 @@ function replace(part, markup) {
   [...part.querySelectorAll("a, button, [tabindex]")].find(same)?.focus({ preventScroll: true });
 }
 
-// Only while somebody can see the page: browsers keep few connections to a server, for all tabs together.
+// Streams only while the page is visible: all tabs share a small per-server connection limit.
 function follow(part) {
   let source;
   let isOver = false;
@@ -69,7 +69,7 @@ function follow(part) {
 
 document.querySelectorAll("[data-live]").forEach(follow);
 
-// Forms whose answer is shown once: it comes into the page, so that reloading this sends nothing again.
+// Inserts a one-time response into the page, so that a reload does not resubmit the form.
 for (const form of document.querySelectorAll("form[data-part]")) {
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
@@ -88,7 +88,7 @@ for (const form of document.querySelectorAll("form[data-part]")) {
   });
 }
 
-// Charts of what a device sends: a row for each of its numbers.
+// Charts a device's messages, with a row for each numeric field.
 const WINDOW = 5 * 60_000;
 const SVG = "http://www.w3.org/2000/svg";
 

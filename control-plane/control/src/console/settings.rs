@@ -1,4 +1,4 @@
-//! Settings of the cluster. Whom a value cuts off is shown before it is set.
+//! Cluster settings, with a preview of the sessions that a value would cut.
 
 use axum::extract::State;
 use axum::response::Redirect;
@@ -14,7 +14,7 @@ use super::signed_in::SignedIn;
 use super::{Console, Problem, link, parts};
 use crate::api::ask;
 
-/// Clients that are named.
+/// The maximum number of clients listed in a preview.
 const CLIENTS: u32 = 100;
 
 pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> Answer {
@@ -44,7 +44,7 @@ pub(super) struct Value {
     value: String,
 }
 
-/// What a value would do.
+/// Previews the effect of a value.
 pub(super) async fn rehearse(
     State(console): State<Console>,
     browser: SignedIn,

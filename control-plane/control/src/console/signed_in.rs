@@ -1,4 +1,4 @@
-//! Who looks at a page, and how browsers are signed in and out.
+//! Browser authentication: sign-in, sign-out and the session cookie.
 
 use axum::extract::{FromRequestParts, MatchedPath, State};
 use axum::http::request::Parts;
@@ -13,7 +13,7 @@ use super::{Console, Problem, layout};
 use crate::access::{Browser, Caller};
 use crate::error::Error;
 
-/// It goes to this host alone, over TLS or on this machine, and no script reads it.
+/// The session cookie: host-only, sent only over TLS or to loopback, and hidden from scripts.
 const COOKIE: &str = "revoq-console";
 const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
 
@@ -33,7 +33,7 @@ impl SignedIn {
         Ok(self.caller().limited_to(parse_optional("tenant", tenant.trim())?))
     }
 
-    /// Whether its sign-in has not ended meanwhile.
+    /// Whether the sign-in is still valid.
     pub(super) async fn is_still_in(&self, console: &Console) -> bool {
         console.access.by_browser(&self.secret, false).await.is_ok()
     }
@@ -48,7 +48,7 @@ impl FromRequestParts<Console> for SignedIn {
         })?;
         let browser = console.access.by_browser(secret, false).await?;
         let path = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
-        // A page that is left open is no use of it.
+        // Live updates of an open page do not count as activity.
         if !path.starts_with("/live/") {
             console.access.note_use(&browser.sign_in);
         }
@@ -63,7 +63,8 @@ fn cookie(headers: &HeaderMap) -> Option<&str> {
     pairs.filter(|(name, _)| *name == COOKIE).map(|(_, value)| value).next()
 }
 
-/// The secret stands behind `#`, where only the script reads it: it gets into no log.
+/// Serves the sign-in page. The secret is in the URL fragment, which only the script reads, so it is not
+/// logged.
 pub(super) async fn page() -> Answer {
     answer(layout::bare(
         "Sign in",

@@ -1,4 +1,4 @@
-//! The tenant that a page is about.
+//! The tenant selector.
 
 use maud::{Markup, html};
 use revoq_proto::v1;
@@ -7,17 +7,17 @@ use super::signed_in::SignedIn;
 use super::{Console, Problem};
 use crate::api::ask;
 
-/// So many can be chosen from; others are typed.
+/// The maximum number of tenants in a drop-down list. With more, the name is typed.
 const CHOICE_MAX: usize = 50;
 
-/// Those that somebody may see, and the one that is looked at.
+/// The tenants that the caller may see, and the selected one.
 pub(super) struct Tenants {
     pub(super) current: String,
     all: Vec<String>,
 }
 
 impl Console {
-    /// `given` may be empty: then it is the caller's own, or `default`.
+    /// Selects the tenant `given`. If that is empty, selects the caller's own tenant or `default`.
     pub(super) async fn tenants(&self, browser: &SignedIn, given: &str) -> Result<Tenants, Problem> {
         let caller = browser.caller();
         let own = caller.default_tenant();
@@ -29,12 +29,12 @@ impl Console {
 }
 
 impl Tenants {
-    /// A form that shows another tenant; nothing where there is no other.
+    /// Renders a form for switching tenants, if there is more than one.
     pub(super) fn chooser(&self) -> Markup {
         html! { @if self.all.len() > 1 { form .filter { (self.choice()) button { "Show" } } } }
     }
 
-    /// A field of a form.
+    /// Renders the tenant field of a form.
     pub(super) fn choice(&self) -> Markup {
         html! {
             @match self.all.len() {

@@ -1,4 +1,4 @@
-//! The numbers in the JSON that a device sends, as they come.
+//! Live charts of the numbers in a device's JSON messages.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +21,9 @@ use super::signed_in::SignedIn;
 use super::{Console, Problem, link, live, parts};
 use crate::api::ask;
 
-/// Of one message; a device that sends more is followed by its first.
+/// The maximum number of values per message. Further ones are ignored.
 const VALUES_MAX: usize = 50;
-/// Objects within objects that are looked into.
+/// The maximum nesting depth that is searched.
 const DEPTH_MAX: usize = 5;
 
 pub(super) async fn page(
@@ -63,7 +63,7 @@ fn chart(tenant: &str, name: &str, source: &str) -> Markup {
     }
 }
 
-/// Each message that has numbers as an event.
+/// Streams an event with the numbers of each JSON message.
 pub(super) async fn live(
     State(console): State<Console>,
     browser: SignedIn,
@@ -99,7 +99,7 @@ fn event(update: Result<v1::FollowUpdate, Status>) -> Option<Event> {
     event.ok()
 }
 
-/// By their names, `pump.pressure` for one in an object. A lone number is called `value`.
+/// Returns the numbers by dotted path, such as `pump.pressure`. A top-level number is named `value`.
 fn numbers(json: &Value) -> BTreeMap<String, f64> {
     let mut found = BTreeMap::new();
     collect(json, String::new(), DEPTH_MAX, &mut found);

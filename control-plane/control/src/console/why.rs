@@ -3,7 +3,7 @@
 use revoq_credentials::{Cause, Held, Millis, Verdict};
 use revoq_view::{Refusal, SessionList, Timestamp, plural, time_span};
 
-/// Whether it is connected, and the sentence.
+/// Returns whether the device is connected, and the explanation.
 pub(super) fn why(
     (device_state, verdicts): (&str, &[(Held, Verdict)]),
     sessions: &SessionList,
@@ -34,7 +34,7 @@ fn reason(
     let Some(mut objections) = verdicts.iter().map(objection).collect::<Option<Vec<_>>>() else {
         return without_objection(verdicts, refused, now);
     };
-    // The denial of a device is that of each of its credentials.
+    // A denied device denies all its credentials, so report the device's state alone.
     if device_state != "active" {
         return format!("the device is {device_state}");
     }

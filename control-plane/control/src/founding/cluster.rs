@@ -1,4 +1,4 @@
-//! Founding a cluster: its authority, its first replica and its first administrator.
+//! Bootstraps a cluster: its authority, its first replica and its first administrator.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::signer::{
 };
 use crate::tickets::fresh_ticket_keys;
 
-/// The name of a cluster whose founder gives none.
+/// The default cluster name.
 const CLUSTER: &str = "revoq";
 /// The name of the first administrator.
 const ADMINISTRATOR: &str = "administrator";
@@ -25,13 +25,13 @@ const ADMINISTRATOR: &str = "administrator";
 const FIRST: NodeId = NodeId(1);
 const ADMINISTRATOR_TTL_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
 
-/// A cluster that has not begun: its files are written, its first command is not.
+/// A new cluster whose files are written, but whose first command is not yet committed.
 pub(crate) struct Founding {
     pub(crate) member: Member,
     pub(crate) initialize: Operation,
 }
 
-/// Makes keys and certificates and writes them into the data folder.
+/// Generates keys and certificates, and writes them to the data directory.
 pub(crate) fn found(
     config: &Config,
     data: &DataFolder,
@@ -72,7 +72,7 @@ pub(crate) fn found(
     Ok(Founding { member, initialize })
 }
 
-/// A certificate of the cluster authority with its key.
+/// A certificate issued by the cluster authority, with its key.
 pub(crate) struct Issued {
     chain: Vec<Vec<u8>>,
     key: GeneratedKey,
@@ -95,7 +95,7 @@ impl Issued {
         Fingerprint::of(&self.chain[0])
     }
 
-    /// The row of the first replica, whose certificate this is.
+    /// Returns the row of the first replica, which owns this certificate.
     pub(crate) fn node(&self, id: NodeId, member: &Member, now: Millis) -> Result<Node, Error> {
         Ok(Node {
             id,

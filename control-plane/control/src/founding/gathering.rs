@@ -1,4 +1,4 @@
-//! The way of a replica without data that was told of the others.
+//! Peer discovery for a replica that has a roster but no data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,20 +26,20 @@ use crate::listener::Listener;
 use crate::metrics::Metrics;
 use crate::tls;
 
-/// Between two rounds of questions.
+/// The pause between rounds of queries.
 const PAUSE: Duration = Duration::from_millis(500);
-/// A member proposes three commands to let a replica in.
+/// The timeout for admission, for which a member proposes three commands.
 const ADMISSION: Duration = Duration::from_secs(15);
 
-/// What came of it.
+/// The outcome of discovery.
 pub(crate) enum Gathered {
-    /// This replica founds the cluster.
+    /// This replica bootstraps the cluster.
     Founds,
-    /// It was let into one.
+    /// This replica has joined an existing cluster.
     Joined(Box<v1::JoinResponse>),
 }
 
-/// A replica that asks the others.
+/// The client side of discovery.
 struct Seeker<'a> {
     name: &'a str,
     roster: &'a Roster,
@@ -47,8 +47,9 @@ struct Seeker<'a> {
     applicant: &'a Applicant,
 }
 
-/// Answers the other replicas and asks them, until it is clear which cluster is this one's. However long that takes: who is missing may
-/// come tomorrow.
+/// Serves and queries the other replicas until this one joins a cluster or may bootstrap one.
+///
+/// There is no timeout, because a missing replica may start much later.
 pub(crate) async fn gather(
     config: &Config,
     (roster, secret): (&Roster, &Secret),
@@ -66,7 +67,7 @@ pub(crate) async fn gather(
     let server = tokio::spawn(answer(config, &seeker, listener, &stop)?);
     let gathered = seeker.seek(&state).await;
     stop.cancel();
-    // Their sockets are needed again.
+    // Wait for both servers to release their sockets, which are bound again.
     if let Some(page) = page {
         let _ = page.await;
     }
@@ -74,7 +75,7 @@ pub(crate) async fn gather(
     Ok(gathered)
 }
 
-/// The other direction.
+/// Returns the server side of discovery.
 fn answer(
     config: &Config,
     seeker: &Seeker<'_>,
@@ -100,7 +101,7 @@ fn answer(
 }
 
 impl Seeker<'_> {
-    /// Tells whom it waits for, when that changes.
+    /// Polls the other replicas, and reports whenever the reason for waiting changes.
     async fn seek(&self, state: &watch::Sender<String>) -> Gathered {
         loop {
             let answers = join_all(
@@ -120,7 +121,7 @@ impl Seeker<'_> {
         }
     }
 
-    /// What follows from the others' answers, or why nothing does.
+    /// Joins or decides to bootstrap, based on the responses. The error lists the reasons to keep waiting.
     async fn judge(
         &self,
         answers: Vec<(&str, &str, Result<v1::MeetResponse, Status>)>,

@@ -1,4 +1,4 @@
-//! Answers replicas that look for their cluster.
+//! The discovery service, which replicas without data query.
 
 use std::time::Duration;
 
@@ -16,18 +16,18 @@ use crate::api::Api;
 use crate::data::DataFolder;
 use crate::error::Error;
 
-/// Another replica says within this who it is.
+/// The timeout for a `Meet` request.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// What the replica is that answers.
+/// The membership state of the responding replica.
 pub(crate) enum Standing {
-    /// It looks for its cluster itself.
+    /// The replica has no cluster yet.
     Empty,
-    /// It has one, once its data folder says so.
+    /// The replica is a member as soon as its data directory records a cluster.
     Member(Box<Api>, DataFolder),
 }
 
-/// The service of one replica.
+/// One replica's discovery service.
 pub(crate) struct Host {
     pub(crate) name: String,
     pub(crate) roster: Roster,
@@ -35,21 +35,21 @@ pub(crate) struct Host {
     pub(crate) standing: Standing,
 }
 
-/// Asks another replica.
+/// Returns a client for another replica's discovery service.
 pub(super) fn client(address: &str, secret: &Secret) -> Result<FoundingClient<Channel>, Error> {
     let tls = secret.tls(Sharers::Replicas);
     let endpoint = tls.and_then(|tls| endpoint(address, &tls, Options::default()));
     Ok(FoundingClient::new(endpoint.map_err(|error| Error::Transport(error.to_string()))?.connect_lazy()))
 }
 
-/// A call that ends in any case.
+/// Builds a request with a timeout.
 pub(super) fn ask<T>(message: T, limit: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limit);
     request
 }
 
-/// What the replica at an address says of itself.
+/// Queries the identity of the replica at `address`.
 pub(super) async fn meet(address: &str, secret: &Secret) -> Result<v1::MeetResponse, Status> {
     let request = ask(v1::MeetRequest { proof: secret.proof().into() }, ANSWER);
     Ok(client(address, secret)?.meet(request).await?.into_inner())
@@ -60,14 +60,14 @@ impl Host {
         check_proof(Some(&self.secret), proof, "replicas")
     }
 
-    /// Empty: none yet.
+    /// Returns the cluster name, which is empty if there is no cluster yet.
     fn cluster(&self) -> Result<String, Error> {
         let Standing::Member(_, data) = &self.standing else { return Ok(String::new()) };
         Ok(data.member()?.map(|member| member.cluster).unwrap_or_default())
     }
 
-    /// Whoever asks to be let in under a name must be who is reached under it, and have no cluster: the one that has the name is
-    /// removed.
+    /// Checks that the replica at the address listed for the applicant's name has that name and no cluster.
+    /// Admission removes any existing member of the same name.
     async fn check_applicant(&self, api: &Api, request: &v1::JoinRequest) -> Result<(), Error> {
         let mut seats = api.seats()?;
         if seats.is_empty() {

@@ -1,4 +1,6 @@
-//! A new cluster promises nothing before a majority of its replicas votes: until then one lost volume could end it.
+//! Keeps a new cluster from serving until a majority of its replicas are voters.
+//!
+//! Until then, losing one volume could destroy the cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -6,7 +8,7 @@ use revoq_consensus::Status;
 
 use crate::data::DataFolder;
 
-/// Whether that is awaited still.
+/// Tracks whether the initial majority is still outstanding.
 pub(crate) struct Majority {
     needed: usize,
     is_awaited: AtomicBool,
@@ -14,12 +16,12 @@ pub(crate) struct Majority {
 }
 
 impl Majority {
-    /// `needed` replicas have to vote, if the data folder does not say that they have.
+    /// Requires `needed` voters, unless the data directory records that a majority was reached.
     pub(crate) fn new(data: DataFolder, needed: usize) -> Majority {
         Majority { needed, is_awaited: AtomicBool::new(data.is_gathering()), data }
     }
 
-    /// What is missing for the cluster to serve; `None`: nothing, for ever.
+    /// Returns why the cluster cannot serve yet. Once this returns `None`, it always does.
     pub(crate) fn missing(&self, status: impl FnOnce() -> Status) -> Option<String> {
         if !self.is_awaited.load(Ordering::Relaxed) {
             return None;

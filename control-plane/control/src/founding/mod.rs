@@ -1,12 +1,13 @@
-//! How a replica without data finds its cluster, or founds it.
+//! How a replica without data joins or bootstraps a cluster.
 //!
-//! Replicas may be told of each other: then they find out among themselves. One that is a member lets the others in. While none is, the
-//! first by name founds the cluster, once all of them say that they were told of the same replicas.
+//! Replicas with a roster discover each other. Any member admits the others. If there is no member, the first
+//! replica by name bootstraps the cluster, once all of them report the same roster.
 //!
-//! - [`Roster`] is what they are told.
-//! - Their [secret](revoq_proto::secret) is how they know each other before there is a cluster, and how a member knows who may come back.
-//! - [`gather`] is the way of one without data: it ends when it may found the cluster, or has joined one.
-//! - [`Host`] answers such replicas.
+//! - [`Roster`] is the configured list of replicas.
+//! - The shared [secret](revoq_proto::secret) authenticates replicas before a cluster exists, and when they
+//!   rejoin.
+//! - [`gather`] runs discovery until the replica has joined a cluster or may bootstrap one.
+//! - [`Host`] serves discovery requests.
 //! - [`Majority`] keeps a new cluster from serving too early.
 
 mod cluster;

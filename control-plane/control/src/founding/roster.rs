@@ -1,4 +1,4 @@
-//! All replicas of a cluster, as each of them is told.
+//! The configured list of a cluster's replicas.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,10 @@ use revoq_proto::client::check_address;
 pub struct Roster(BTreeMap<String, String>);
 
 impl Roster {
-    /// Reads `control-0=control-0.example:9440,control-1=…`.
+    /// Parses `control-0=control-0.example:9440,control-1=…`.
     ///
     /// # Errors
-    /// What was expected.
+    /// Returns a message if an entry is malformed or repeated, or the number of replicas is out of range.
     pub fn parse(text: &str) -> Result<Roster, String> {
         let mut replicas = BTreeMap::new();
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
@@ -37,13 +37,13 @@ impl Roster {
         Ok(Roster(replicas))
     }
 
-    /// Where others reach a replica.
+    /// Returns the advertised address of a replica.
     #[must_use]
     pub fn address(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
-    /// What the cluster is told that it founds.
+    /// Returns the replicas in the form that the cluster stores at bootstrap.
     pub(crate) fn seats(&self) -> Vec<Seat> {
         let seat = |(name, address): (&String, &String)| {
             let name = name.parse().expect("it was checked");
@@ -52,28 +52,26 @@ impl Roster {
         self.0.iter().map(seat).collect()
     }
 
-    /// Where all of them are reached.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.0.values().cloned().collect()
     }
 
-    /// Who founds the cluster.
+    /// Returns the replica that bootstraps the cluster.
     pub(super) fn first(&self) -> Option<&str> {
         self.0.keys().next().map(String::as_str)
     }
 
-    /// All but one.
+    /// Returns the name and address of every replica except `name`.
     pub(super) fn others<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         let all = self.0.iter().map(|(name, address)| (name.as_str(), address.as_str()));
         all.filter(move |(other, _)| *other != name)
     }
 
-    /// More than half of them.
     pub(crate) fn majority(&self) -> usize {
         self.0.len() / 2 + 1
     }
 
-    /// The same for those who were told the same.
+    /// Returns a hash that is equal for equal rosters.
     pub(super) fn digest(&self) -> Vec<u8> {
         let text: String = self.0.iter().map(|(name, address)| format!("{name}={address}\n")).collect();
         digest(&SHA256, text.as_bytes()).as_ref().to_vec()

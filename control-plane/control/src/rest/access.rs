@@ -1,4 +1,4 @@
-//! Programs that use this API.
+//! API tokens and the API clients that hold them.
 
 use axum::Json;
 use axum::extract::State;
@@ -18,7 +18,7 @@ use super::{Answer, Problem, Rest};
 use crate::access::Caller;
 use crate::api::{Api, ask};
 
-/// The programs that may use this API.
+/// List API tokens.
 #[utoipa::path(get, path = "/api/v1/access", responses((status = 200, body = List<Administrator>)))]
 pub(super) async fn programs(
     State(rest): State<Rest>,
@@ -40,11 +40,11 @@ async fn all(api: &Api, caller: Caller) -> Result<v1::ListAdministratorsResponse
 pub(super) struct NewAccess {
     name: AdministratorText,
     role: Role,
-    /// The only tenant that it may see and change. Defaults to the parameter `tenant`, then to the caller's own
-    /// tenant, then to the whole cluster.
+    /// The only tenant that the token can access. Defaults to the parameter `tenant`, then to the caller's
+    /// own tenant, then to the whole cluster.
     #[serde(default)]
     tenant: Option<NameText>,
-    /// At most a year; 90 days, if you leave it out.
+    /// The validity period: at most one year, 90 days by default.
     #[serde(default)]
     ttl: Ttl,
 }
@@ -52,11 +52,11 @@ pub(super) struct NewAccess {
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
-    /// Everything.
+    /// Full access.
     Administrator,
-    /// Everything about credentials and sessions.
+    /// Manages credentials and sessions.
     Operator,
-    /// Reads only.
+    /// Read-only access.
     Auditor,
 }
 
@@ -70,7 +70,7 @@ impl From<Role> for v1::Role {
     }
 }
 
-/// Let a program in, with a token that is in this answer alone.
+/// Create an API token. Its secret is returned only in this response.
 #[utoipa::path(post, path = "/api/v1/access", request_body = NewAccess, responses((status = 201, body = Made<AccessCreated>)))]
 pub(super) async fn create_access(
     Post(asker, NewAccess { name: AdministratorText(name), role, tenant, ttl: Ttl(ttl_ms) }): Post<NewAccess>,
@@ -90,7 +90,7 @@ pub(super) async fn create_access(
     }
 }
 
-/// Remove a program. Its token is refused from then on.
+/// Delete an API token. It is rejected from then on.
 #[utoipa::path(delete, path = "/api/v1/access/{name}", params(("name" = inline(AdministratorText), Path)), responses((status = 200, body = Change)))]
 pub(super) async fn remove_access(
     State(rest): State<Rest>,
@@ -100,7 +100,7 @@ pub(super) async fn remove_access(
     Ok(Json(remove_program(&rest.api, caller, name).await?.into()))
 }
 
-/// Whoever means a program does not remove a person of that name.
+/// Removes an API token, but never a person of the same name.
 pub(crate) async fn remove_program(
     api: &Api,
     caller: Caller,

@@ -1,4 +1,4 @@
-//! What handlers take and give.
+//! Extractors and response types of the handlers.
 
 use std::error::Error;
 
@@ -16,17 +16,17 @@ use super::Problem;
 
 pub(super) type Answer<T> = Result<Json<T>, Problem>;
 
-/// The parameters behind `?`.
+/// The query parameters.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Query), rejection(Problem))]
 pub(super) struct Query<T>(pub(super) T);
 
-/// What the address names.
+/// The path parameters.
 #[derive(FromRequestParts)]
 #[from_request(via(axum::extract::Path), rejection(Problem))]
 pub(super) struct Path<T>(pub(super) T);
 
-/// The JSON of the request.
+/// The JSON request body.
 #[derive(FromRequest)]
 #[from_request(via(Json), rejection(Problem))]
 pub(super) struct Body<T>(pub(super) T);
@@ -42,7 +42,7 @@ macro_rules! rejections {
 }
 rejections!(BytesRejection, JsonRejection, PathRejection, QueryRejection);
 
-/// Which part of a request could not be read.
+/// Returns the field that failed to deserialize.
 fn field(rejection: &(dyn Error + 'static)) -> Option<String> {
     let mut causes = std::iter::successors(Some(rejection), |error| (*error).source());
     let path = causes.find_map(|error| {
@@ -55,7 +55,7 @@ fn field(rejection: &(dyn Error + 'static)) -> Option<String> {
     path.map(ToString::to_string).filter(|path| path != ".")
 }
 
-/// A number that is refused above the most that there is at a time.
+/// A number that is rejected if it exceeds `MOST`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct UpTo<const MOST: u32>(pub(super) u32);
 
@@ -67,7 +67,7 @@ impl<'de, const MOST: u32> Deserialize<'de> for UpTo<MOST> {
     }
 }
 
-/// Where a page begins.
+/// A pagination cursor.
 #[derive(Default)]
 pub(super) struct Cursor(pub(super) String);
 
@@ -82,7 +82,7 @@ impl<'de> Deserialize<'de> for Cursor {
     }
 }
 
-/// A position in a log: JSON has no larger numbers that every program reads.
+/// A position in a log. Limited to `i64`, because not every JSON client reads larger numbers.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Position(pub(super) u64);
 
@@ -93,7 +93,7 @@ impl<'de> Deserialize<'de> for Position {
     }
 }
 
-/// How long something is to be valid, in ms; 0: as long as it is without being told.
+/// A validity period, such as `90d`.
 #[derive(Clone, Copy, Default, ToSchema)]
 #[schema(value_type = String, pattern = "^([1-9][0-9]{0,2}(s|m|h|d))( [1-9][0-9]{0,2}(s|m|h|d)){0,3}$", example = "90d")]
 pub(super) struct Ttl(pub(super) u64);
@@ -111,7 +111,7 @@ impl<'de> Deserialize<'de> for Ttl {
 pub(super) struct Page<T> {
     #[serde(flatten)]
     list: List<T>,
-    /// Give it as `cursor` for the next page; null: this was the last one.
+    /// The `cursor` of the next page, or null on the last page.
     next: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! New authorities, and what becomes of certificates that an external one has signed.
+//! Creates authorities, and sets how the certificates of an external authority are registered.
 
 use std::collections::BTreeMap;
 
@@ -22,15 +22,15 @@ use crate::api::ask;
 #[serde(deny_unknown_fields)]
 pub(super) struct NewAuthority {
     name: NameText,
-    /// In its subject. Its name, if you leave it out.
+    /// The common name in the subject. Defaults to `name`.
     #[serde(default)]
     common_name: CommonNameText,
-    /// Ten years, if you leave it out.
+    /// The validity period. Defaults to ten years.
     #[serde(default)]
     ttl: Ttl,
 }
 
-/// Create an authority with a key of its own.
+/// Create an authority with its own key.
 #[utoipa::path(post, path = "/api/v1/authorities", params(OfTenant), request_body = NewAuthority, responses((status = 201, body = Made<AuthorityCreated>)))]
 pub(super) async fn create_authority(
     OfTenant { tenant }: OfTenant,
@@ -44,12 +44,12 @@ pub(super) async fn create_authority(
     made(&asker, of, done).await
 }
 
-/// An external authority, and who registers its certificates.
+/// An external authority, and how its certificates are registered.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TrustedAuthority {
     name: NameText,
-    /// PEM, of it alone.
+    /// The authority's certificate in PEM, without a chain.
     certificate: PemText,
     #[serde(default)]
     registration: Registration,
@@ -96,28 +96,29 @@ async fn made(
     created.ok_or_else(Problem::gone)
 }
 
-/// Who registers an external authority's certificates.
+/// How an external authority's certificates are registered.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 enum Registration {
-    /// Somebody; others are refused.
+    /// Certificates must be registered in advance; others are rejected.
     #[default]
     Required,
-    /// Revoq, when a device first connects, and lets it in.
+    /// A certificate is registered and accepted at its first connection.
     OnFirstUse,
-    /// Revoq, when a device first connects. To let it in, make its certificate `active`.
+    /// A certificate is registered at its first connection, and accepted once you make it `active`.
     OnApproval,
 }
 
-/// What becomes of certificates that are not registered.
+/// How unregistered certificates are handled.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Rule {
     registration: Registration,
-    /// What a device is called that is made at its first connection, such as `pump-${san.dns}`. `${cn}`, if you leave it out.
+    /// The name template for devices created at their first connection, such as `pump-${san.dns}`. Defaults
+    /// to `${cn}`.
     #[serde(default)]
     device_name: String,
-    /// Its labels, such as `${dn.L}` for `site`.
+    /// Label templates for those devices, such as `${dn.L}` for `site`.
     #[serde(default)]
     device_labels: BTreeMap<String, String>,
 }
@@ -138,7 +139,7 @@ impl Rule {
     }
 }
 
-/// Change who registers the certificates of an external authority.
+/// Change how an external authority's certificates are registered.
 #[utoipa::path(put, path = "/api/v1/authorities/{name}/registration", params(("name" = inline(NameText), Path), OfTenant), request_body = Rule, responses((status = 200, body = Change)))]
 pub(super) async fn put_registration(
     State(rest): State<Rest>,

@@ -41,7 +41,7 @@ pub(super) struct NewDevice {
     labels: BTreeMap<String, LabelText>,
 }
 
-/// Create a device. A certificate, a password or a token for it does that too.
+/// Create a device. Creating a certificate, password or token also creates its device.
 #[utoipa::path(post, path = "/api/v1/devices", params(OfTenant), request_body = NewDevice, responses((status = 201, body = Made<DeviceCreated>)))]
 pub(super) async fn create_device(
     OfTenant { tenant }: OfTenant,
@@ -65,17 +65,17 @@ pub(super) async fn create_device(
 #[serde(deny_unknown_fields)]
 pub(super) struct NewPassword {
     username: UsernameText,
-    /// The device that it authenticates. Created where it does not exist.
+    /// The device to authenticate. Created if it does not exist.
     device: DeviceText,
-    /// Without one a password is made, which is in this answer alone.
+    /// If omitted, a password is generated and returned only in this response.
     #[serde(default)]
     #[schema(min_length = 1, max_length = 256)]
     password: Option<String>,
-    /// The only client identifier that may use it.
+    /// The only client identifier that may use the password.
     #[serde(default)]
     #[schema(max_length = 1024)]
     client_id: String,
-    /// How often its hash is iterated.
+    /// The iteration count of the password hash.
     #[serde(default = "iterations_default")]
     #[schema(minimum = 4096, maximum = 1_000_000)]
     iterations: u32,
@@ -85,7 +85,7 @@ fn iterations_default() -> u32 {
     ITERATIONS_DEFAULT
 }
 
-/// Give a username a password, the first or another.
+/// Set or replace the password of a username.
 #[utoipa::path(post, path = "/api/v1/passwords", params(OfTenant), request_body = NewPassword, responses((status = 201, body = Made<PasswordSet>)))]
 pub(super) async fn set_password(
     OfTenant { tenant }: OfTenant,
@@ -112,17 +112,17 @@ pub(super) async fn set_password(
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewToken {
-    /// The device that it authenticates. Created where it does not exist.
+    /// The device to authenticate. Created if it does not exist.
     device: DeviceText,
-    /// When it ends. Never, if you leave it out.
+    /// The expiry time. By default the token never expires.
     #[serde(default)]
     not_after: Timestamp,
-    /// The token that the device has already. Without one a token is made, which is in this answer alone.
+    /// The device's existing token. If omitted, one is generated and returned only in this response.
     #[serde(default)]
     text: Option<TokenText>,
 }
 
-/// Give a device a token.
+/// Create a device token.
 #[utoipa::path(post, path = "/api/v1/tokens", params(OfTenant), request_body = NewToken, responses((status = 201, body = Made<TokenCreated>)))]
 pub(super) async fn create_token(
     OfTenant { tenant }: OfTenant,

@@ -14,7 +14,7 @@ use super::texts::{DeviceText, LabelledText, NameText, given};
 use super::{Answer, Problem, Rest};
 use crate::api::ask;
 
-/// The tenants.
+/// List tenants.
 #[utoipa::path(get, path = "/api/v1/tenants", responses((status = 200, body = List<Tenant>)))]
 pub(super) async fn tenants(State(rest): State<Rest>, Program(caller): Program) -> Answer<List<Tenant>> {
     let list = |request| v1::tenants_server::Tenants::list(&rest.api, request);
@@ -22,7 +22,7 @@ pub(super) async fn tenants(State(rest): State<Rest>, Program(caller): Program) 
     Ok(Json(List::new(answer.revision, answer.tenants)))
 }
 
-/// The authorities of a tenant.
+/// List a tenant's authorities.
 #[utoipa::path(get, path = "/api/v1/authorities", params(OfTenant), responses((status = 200, body = List<Authority>)))]
 pub(super) async fn authorities(
     State(rest): State<Rest>,
@@ -37,20 +37,20 @@ pub(super) async fn authorities(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct DevicesQuery {
-    /// With this label, `key=value`.
+    /// Only devices with this label, as `key=value`.
     #[param(inline)]
     label: Option<LabelledText>,
-    /// At most so many; 0: 100.
+    /// The page size. 0 selects the default, 100.
     #[serde(default)]
     #[param(value_type = u32, maximum = 1000)]
     limit: UpTo<1000>,
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     #[serde(default)]
     #[param(value_type = String, pattern = "^([0-9a-f]{2}){0,1024}$")]
     cursor: Cursor,
 }
 
-/// Devices, by name.
+/// List devices, ordered by name.
 #[utoipa::path(get, path = "/api/v1/devices", params(OfTenant, DevicesQuery), responses((status = 200, body = Page<Device>)))]
 pub(super) async fn devices(
     State(rest): State<Rest>,
@@ -72,7 +72,7 @@ pub(super) async fn devices(
     Ok(Json(Page::new(answer.revision, answer.devices, answer.next_page_token)))
 }
 
-/// A device with its credentials.
+/// Get a device and its credentials.
 #[utoipa::path(get, path = "/api/v1/devices/{name}", params(("name" = String, Path), OfTenant), responses((status = 200, body = DeviceDetails)))]
 pub(super) async fn device(
     State(rest): State<Rest>,
@@ -88,18 +88,18 @@ pub(super) async fn device(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct CredentialsQuery {
-    /// Of this device.
+    /// Only credentials of this device.
     #[serde(default, deserialize_with = "given")]
     #[param(inline)]
     device: Option<DeviceText>,
-    /// In this state.
+    /// Only credentials in this state.
     #[param(inline)]
     state: Option<InState>,
-    /// At most so many; 0: 100.
+    /// The page size. 0 selects the default, 100.
     #[serde(default)]
     #[param(value_type = u32, maximum = 1000)]
     limit: UpTo<1000>,
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     #[serde(default)]
     #[param(value_type = String, pattern = "^([0-9a-f]{2}){0,1024}$")]
     cursor: Cursor,
@@ -108,13 +108,13 @@ pub(super) struct CredentialsQuery {
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct OfAuthority {
-    /// Signed by this authority.
+    /// Only certificates signed by this authority.
     #[serde(default, deserialize_with = "given")]
     #[param(inline)]
     authority: Option<NameText>,
 }
 
-/// Certificates of devices.
+/// List device certificates.
 #[utoipa::path(get, path = "/api/v1/certificates", params(OfTenant, CredentialsQuery, OfAuthority), responses((status = 200, body = Page<Certificate>)))]
 pub(super) async fn certificates(
     State(rest): State<Rest>,
@@ -136,7 +136,7 @@ pub(super) async fn certificates(
     Ok(Json(Page::new(answer.revision, answer.certificates, answer.next_page_token)))
 }
 
-/// A certificate.
+/// Get a certificate.
 #[utoipa::path(get, path = "/api/v1/certificates/{id}", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$")), responses((status = 200, body = Certificate)))]
 pub(super) async fn certificate(
     State(rest): State<Rest>,
@@ -148,7 +148,7 @@ pub(super) async fn certificate(
     Ok(Json(ask(caller, selector, show).await?.into()))
 }
 
-/// Usernames that have a password.
+/// List usernames that have a password.
 #[utoipa::path(get, path = "/api/v1/passwords", params(OfTenant, CredentialsQuery), responses((status = 200, body = Page<Password>)))]
 pub(super) async fn passwords(
     State(rest): State<Rest>,
@@ -163,7 +163,7 @@ pub(super) async fn passwords(
     Ok(Json(Page::new(answer.revision, answer.passwords, answer.next_page_token)))
 }
 
-/// Tokens of devices, without their texts.
+/// List device tokens, without their secrets.
 #[utoipa::path(get, path = "/api/v1/tokens", params(OfTenant, CredentialsQuery), responses((status = 200, body = Page<Token>)))]
 pub(super) async fn tokens(
     State(rest): State<Rest>,
@@ -188,7 +188,7 @@ enum InState {
     Deleted,
 }
 
-/// On the wire; none is all.
+/// Returns the wire value of a state filter. `None` matches every state.
 fn number(state: Option<InState>) -> i32 {
     let state = match state {
         None => v1::State::Unspecified,

@@ -1,4 +1,4 @@
-//! The description of the API, made from its code.
+//! The OpenAPI document, generated from the handlers.
 
 use utoipa::PartialSchema;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
@@ -20,7 +20,7 @@ const TENANT_OR_EMPTY: &str = "^([a-z0-9][a-z0-9._-]{0,63})?$";
 /// Routes for which the parameter `tenant` is not advertised.
 const CLUSTER_WIDE: [&str; 3] = ["/api/v1/settings", "/api/v1/status", "/api/v1/tenants"];
 
-/// What stands in it before the addresses.
+/// Returns the document without any paths.
 pub(super) fn begin() -> OpenApi {
     let info = InfoBuilder::new()
         .title("Revoq")
@@ -34,7 +34,7 @@ pub(super) fn begin() -> OpenApi {
         .build()
 }
 
-/// Adds what requests have in common: the token, how they go wrong, and how they are repeated.
+/// Adds the parts that operations share: authentication, errors, caching and idempotency.
 pub(super) fn complete(mut document: OpenApi) -> OpenApi {
     let components = document.components.get_or_insert_with(Components::new);
     components.add_security_scheme(TOKEN, SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
@@ -45,7 +45,7 @@ pub(super) fn complete(mut document: OpenApi) -> OpenApi {
         .content("application/problem+json", ContentBuilder::new().schema(Some(schema)).build());
     components.responses.insert(PROBLEM.to_owned(), problem.build().into());
     for (path, PathItem { get, put, post, delete, .. }) in &mut document.paths.paths {
-        // Messages are events, and one that is published again comes again.
+        // Messages are an event stream, and publishing is not idempotent.
         if !path.ends_with("/messages") {
             get.as_mut().map(may_be_known);
             post.as_mut().map(may_come_again);
@@ -78,7 +78,7 @@ fn may_be_scoped(operation: &mut Operation, pattern: &str) {
     }
 }
 
-/// What is read has a tag.
+/// Documents `If-None-Match` and the 304 response.
 fn may_be_known(operation: &mut Operation) {
     let known = "The `ETag` of an answer that you have: it is not sent again while it is the same";
     operation.parameters.get_or_insert_default().push(header("If-None-Match", known, None).into());
@@ -86,7 +86,7 @@ fn may_be_known(operation: &mut Operation) {
     operation.responses.responses.insert("304".to_owned(), same.build().into());
 }
 
-/// What makes something is done once for each key.
+/// Documents `Idempotency-Key` and the response to a repeated request.
 fn may_come_again(operation: &mut Operation) {
     let key = "Any text of your own. To be safe when an answer is lost, send the request again with the same one, within 24 hours";
     let parameter = header(IDEMPOTENCY_KEY, key, Some(IDEMPOTENCY_KEY_MAX));

@@ -25,15 +25,15 @@ use crate::api::ask;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Wait {
-    /// Answer when the change is effective everywhere, or after so many seconds.
+    /// How many seconds to wait at most for the change to become effective everywhere.
     #[serde(default)]
     #[param(value_type = u32, maximum = 86400)]
     wait: UpTo<86_400>,
 }
 
-/// Which broker nodes have confirmed a change.
+/// Get the broker nodes' confirmations of a change.
 ///
-/// Whoever accepts `text/event-stream` gets each step as an event `fence`.
+/// With `Accept: text/event-stream`, each update is sent as a `fence` event.
 #[utoipa::path(get, path = "/api/v1/fences/{revision}", params(("revision" = u64, Path), Wait), responses((status = 200, body = Fence)))]
 pub(super) async fn fence(
     State(rest): State<Rest>,
@@ -59,7 +59,7 @@ fn event(update: Result<v1::FenceUpdate, Status>) -> Result<Event, Infallible> {
     Ok(event.expect("views have string keys and no failing serializers"))
 }
 
-/// What is known at that time, or in the end.
+/// Returns the last update before `end` or the end of the stream.
 async fn last(
     mut updates: impl Stream<Item = Result<v1::FenceUpdate, Status>> + Unpin,
     end: Instant,

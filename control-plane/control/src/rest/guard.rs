@@ -1,8 +1,8 @@
 //! Keeps a mutating request from doing more than its caller asked for.
 //!
-//! Unknown query parameters are ignored, which is harmless unless one was meant to be `dry_run` or `tenant`. This layer
-//! checks every mutating request before its handler runs. A route supports a dry run only if its API description declares
-//! [`DryRun`], so a new route refuses one by default.
+//! Unknown query parameters are ignored, which is harmless unless one was meant to be `dry_run` or `tenant`.
+//! This layer checks every mutating request before its handler runs. A route supports a dry run only if its
+//! API description declares [`DryRun`], so a new route refuses one by default.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
@@ -73,7 +73,7 @@ impl DryRunRoutes {
     }
 }
 
-/// Refuses a mutating request with an unsupported, misspelled or misplaced dry run, or with a misspelled tenant.
+/// Rejects a mutating request with an unsupported, misspelled or misplaced dry run, or a misspelled tenant.
 pub(super) async fn check(
     State((rest, routes)): State<(Rest, Arc<DryRunRoutes>)>,
     request: Request,

@@ -15,22 +15,22 @@ use super::post::{Asker, Done, Made, Post};
 use super::program::OfTenant;
 use super::texts::{CommonNameText, DeviceText, NameText, PemText};
 
-/// What a new certificate is to say.
+/// The contents of a new certificate.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewCertificate {
-    /// Created where it does not exist.
+    /// The device. Created if it does not exist.
     device: DeviceText,
-    /// The tenant's only one, if you leave it out.
+    /// The issuing authority. Defaults to the tenant's only one.
     #[serde(default)]
     authority: Option<NameText>,
-    /// A signing request (PKCS#10), PEM. Without one a key is made, which is in this answer alone.
+    /// A signing request (PKCS#10) in PEM. If omitted, a key is generated and returned only in this response.
     #[serde(default)]
     csr: Option<PemText>,
-    /// In the subject. That of the signing request, else the device's name, if you leave it out.
+    /// The common name in the subject. Defaults to that of the signing request, then to the device name.
     #[serde(default)]
     common_name: CommonNameText,
-    /// A year, if you leave it out.
+    /// The validity period. Defaults to one year.
     #[serde(default)]
     ttl: Ttl,
     /// Subject alternative names: `DNS:…`, `IP:…`, `URI:…` or `email:…`.
@@ -84,17 +84,17 @@ pub(super) async fn issue_certificate(
     }
 }
 
-/// A certificate that somebody else has issued.
+/// An externally issued certificate.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ForeignCertificate {
-    /// Created where it does not exist.
+    /// The device. Created if it does not exist.
     device: DeviceText,
-    /// PEM, followed by those that lead to its authority, where it has them.
+    /// The certificate in PEM, followed by any intermediates.
     certificate: PemText,
 }
 
-/// Accept a certificate as it is, self-signed ones included.
+/// Register an existing certificate, which may be self-signed.
 #[utoipa::path(post, path = "/api/v1/certificates/register", params(OfTenant), request_body = ForeignCertificate, responses((status = 201, body = Made<Issued>)))]
 pub(super) async fn register_certificate(
     OfTenant { tenant }: OfTenant,
@@ -120,7 +120,7 @@ async fn certificate_before(asker: &Asker, outcome: Outcome) -> Result<v1::Certi
     asker.look_up(selector, |request| Certificates::show(&asker.api, request)).await
 }
 
-/// The same with that of its authority, and without its key.
+/// Returns the certificate of an earlier request with its authority's certificate, but without its key.
 async fn issued_before(asker: &Asker, outcome: Outcome) -> Result<Made<Issued>, Problem> {
     let certificate = certificate_before(asker, outcome).await?;
     let (tenant, name) = (certificate.tenant.clone(), certificate.authority.clone());

@@ -1,4 +1,4 @@
-//! What clients publish, and what programs publish.
+//! Follows and publishes MQTT messages.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,15 +25,15 @@ use super::{Answer, Problem, Rest};
 use crate::api::ask;
 use crate::error::Error;
 
-/// What is sent where nothing else is: one that follows and has gone is found out by it, and makes room for others.
+/// The keep-alive interval. It detects a disconnected follower, which frees its slot.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Followed {
-    /// All that this device publishes.
+    /// Follow all messages that this device publishes.
     device: Option<String>,
-    /// All to topics that this topic filter matches, such as `site/+/state`.
+    /// Follow all messages that match this topic filter, such as `site/+/state`.
     filter: Option<String>,
 }
 
@@ -51,10 +51,10 @@ impl Followed {
     }
 }
 
-/// What clients publish from now on, as events until you end it.
+/// Stream the messages that clients publish, until you disconnect.
 ///
-/// Each message is an event `message`. An event `nodes` comes first, and names the broker nodes whose clients are not
-/// followed. An event `left_out` says how many messages came faster than they are shown.
+/// Each message is a `message` event. A `nodes` event comes first, and names the broker nodes whose clients
+/// are not followed. A `left_out` event counts the messages dropped by the rate limit.
 #[utoipa::path(get, path = "/api/v1/messages", params(OfTenant, Followed),
     responses((status = 200, body = FollowedMessage, content_type = "text/event-stream")))]
 pub(super) async fn follow(
@@ -84,13 +84,13 @@ fn event(update: Result<v1::FollowUpdate, Status>) -> Result<Event, Infallible> 
     Ok(event.expect("views have string keys and no failing serializers"))
 }
 
-/// A message for clients.
+/// A message to publish.
 #[derive(Deserialize, ToSchema)]
 pub(super) struct NewMessage {
     topic: String,
-    /// As text, ...
+    /// The payload as text.
     payload: Option<String>,
-    /// ... or as bytes in base64.
+    /// The payload in base64, instead of `payload`.
     payload_base64: Option<String>,
     #[serde(default)]
     #[schema(maximum = 1)]
@@ -115,9 +115,9 @@ impl NewMessage {
     }
 }
 
-/// Publishes a message as a client of the tenant would.
+/// Publish a message as a client of the tenant would.
 ///
-/// It answers when the message is taken.
+/// The response is sent once the message is accepted.
 #[utoipa::path(post, path = "/api/v1/messages", params(OfTenant), request_body = NewMessage,
     responses((status = 200, body = PublishedMessage)))]
 pub(super) async fn publish(

@@ -1,5 +1,6 @@
-//! REST: a thin layer over the same [services](crate::api) as gRPC, for programs that show a token. It answers with the JSON of `revoqctl
-//! --output json`, and decides nothing.
+//! The REST API: a thin layer over the same [services](crate::api) as gRPC, authenticated by API token.
+//!
+//! It returns the JSON of `revoqctl --output json`, and makes no decisions of its own.
 
 mod access;
 mod answer;
@@ -46,10 +47,10 @@ use crate::metrics::Metrics;
 use answer::Answer;
 use problem::Problem;
 
-/// A request's body holds a certificate at most.
+/// The largest request body holds a certificate.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
-/// What the handlers need.
+/// The handlers' shared state.
 #[derive(Clone)]
 pub(crate) struct Rest {
     pub(crate) api: Api,
@@ -114,7 +115,7 @@ pub(crate) fn router(rest: Rest) -> Router {
         .with_state(rest)
 }
 
-/// What is answered is for this program alone, and is JSON whatever somebody takes it for.
+/// Disables caching and content sniffing for every response.
 async fn seal(request: Request, next: Next) -> Response {
     let mut response = next.run(request).await;
     let headers = response.headers_mut();

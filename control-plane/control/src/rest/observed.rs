@@ -1,4 +1,4 @@
-//! What happens in the cluster.
+//! Cluster status, sessions, refusals, the audit log and administrators.
 
 use axum::Json;
 use axum::extract::State;
@@ -14,7 +14,7 @@ use super::program::Program;
 use super::{Answer, Rest};
 use crate::api::ask;
 
-/// The cluster and its nodes.
+/// Get the status of the cluster and its nodes.
 #[utoipa::path(get, path = "/api/v1/status", responses((status = 200, body = Status)))]
 pub(super) async fn status(State(rest): State<Rest>, Program(caller): Program) -> Answer<Status> {
     let answer = ask(caller, v1::ClusterStatusRequest {}, |request| rest.api.status(request)).await?;
@@ -24,16 +24,16 @@ pub(super) async fn status(State(rest): State<Rest>, Program(caller): Program) -
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct SessionsQuery {
-    /// With this client identifier.
+    /// Only sessions with this client identifier.
     #[serde(default)]
     client_id: String,
-    /// At most so many; 0: 100.
+    /// The maximum number of results. 0 selects the default, 100.
     #[serde(default)]
     #[param(value_type = u32, maximum = 10000)]
     limit: UpTo<10000>,
 }
 
-/// Connected clients.
+/// List connected clients.
 #[utoipa::path(get, path = "/api/v1/sessions", params(SessionsQuery), responses((status = 200, body = SessionList)))]
 pub(super) async fn sessions(
     State(rest): State<Rest>,
@@ -48,13 +48,13 @@ pub(super) async fn sessions(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct RefusalsQuery {
-    /// So many of each broker node; 0: 20.
+    /// The maximum number of results per broker node. 0 selects the default, 20.
     #[serde(default)]
     #[param(value_type = u32, maximum = 500)]
     limit: UpTo<500>,
 }
 
-/// Clients that were refused, the newest first, and why.
+/// List refused clients with the cause, newest first.
 #[utoipa::path(get, path = "/api/v1/refusals", params(RefusalsQuery), responses((status = 200, body = List<Refusal>)))]
 pub(super) async fn refusals(
     State(rest): State<Rest>,
@@ -70,21 +70,21 @@ pub(super) async fn refusals(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct AuditQuery {
-    /// Entries about this tenant alone.
+    /// Only entries about this tenant.
     #[serde(default)]
     #[param(pattern = "^([a-z0-9][a-z0-9._-]{0,63})?$")]
     tenant: String,
-    /// At most so many; 0: 100.
+    /// The maximum number of results. 0 selects the default, 100.
     #[serde(default)]
     #[param(value_type = u32, maximum = 1000)]
     limit: UpTo<1000>,
-    /// `next` of the page before.
+    /// The `next` value of the previous page.
     #[serde(default)]
     #[param(value_type = u64)]
     cursor: Position,
 }
 
-/// Who changed what, the oldest first.
+/// List audit log entries, oldest first.
 #[utoipa::path(get, path = "/api/v1/audit", params(AuditQuery), responses((status = 200, body = Page<AuditEntry>)))]
 pub(super) async fn audit(
     State(rest): State<Rest>,
@@ -97,7 +97,7 @@ pub(super) async fn audit(
     Ok(Json(Page::new(answer.revision, answer.entries, next)))
 }
 
-/// Who may use the API.
+/// List administrators and API tokens.
 #[utoipa::path(get, path = "/api/v1/administrators", responses((status = 200, body = List<Administrator>)))]
 pub(super) async fn administrators(
     State(rest): State<Rest>,

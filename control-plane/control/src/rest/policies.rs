@@ -15,7 +15,7 @@ use super::texts::NameText;
 use super::{Answer, Problem, Rest};
 use crate::api::ask;
 
-/// The policies of a tenant, each with the first of those that it is for.
+/// List a tenant's policies, each with its first attachments.
 #[utoipa::path(get, path = "/api/v1/policies", params(OfTenant), responses((status = 200, body = List<Policy>)))]
 pub(super) async fn policies(
     State(rest): State<Rest>,
@@ -27,7 +27,7 @@ pub(super) async fn policies(
     Ok(Json(List::new(answer.revision, answer.policies)))
 }
 
-/// A policy with all that it is for.
+/// Get a policy with all its attachments.
 #[utoipa::path(get, path = "/api/v1/policies/{name}", params(("name" = inline(NameText), Path), OfTenant), responses((status = 200, body = Policy)))]
 pub(super) async fn policy(
     State(rest): State<Rest>,
@@ -43,12 +43,12 @@ pub(super) async fn policy(
 #[serde(deny_unknown_fields)]
 pub(super) struct NewPolicy {
     name: NameText,
-    /// Its statements, one a line, such as `allow publish site/#`.
+    /// The statements, one per line, such as `allow publish site/#`.
     text: String,
-    /// Whom it is for from now on, besides.
+    /// Clients to attach the policy to, in addition to its current ones.
     #[serde(default)]
     clients: Option<Clients>,
-    /// Another policy that comes into force in the same moment, so that nobody is locked out in between.
+    /// Another policy to attach atomically, so that no client is locked out in between.
     #[serde(default)]
     beside: Option<Beside>,
 }
@@ -60,7 +60,7 @@ struct Beside {
     clients: Clients,
 }
 
-/// Make a policy, or replace the statements of the one of that name.
+/// Create a policy, or replace the statements of an existing one.
 #[utoipa::path(post, path = "/api/v1/policies", params(OfTenant), request_body = NewPolicy, responses((status = 201, body = Made<Change>)))]
 pub(super) async fn apply_policy(
     OfTenant { tenant }: OfTenant,
@@ -79,7 +79,7 @@ fn wire(clients: Clients) -> Result<v1::PolicyClients, Problem> {
     clients.try_into().map_err(|remedy: &str| Problem::wrong("clients", remedy))
 }
 
-/// Say that a policy is for these clients too.
+/// Attach a policy to clients.
 #[utoipa::path(post, path = "/api/v1/policies/{name}/attach", params(("name" = inline(NameText), Path), OfTenant), request_body = Clients, responses((status = 200, body = Made<Change>)))]
 pub(super) async fn attach_policy(
     Path(policy): Path<String>,
@@ -90,7 +90,7 @@ pub(super) async fn attach_policy(
     asker.change(message, |request| Policies::attach(&asker.api, request)).await.map(Json)
 }
 
-/// Say that a policy is not for these clients any more. Once none is for anybody, clients may do everything.
+/// Detach a policy from clients. If no policy remains attached in the tenant, its clients are unrestricted.
 #[utoipa::path(post, path = "/api/v1/policies/{name}/detach", params(("name" = inline(NameText), Path), OfTenant), request_body = Clients, responses((status = 200, body = Made<Change>)))]
 pub(super) async fn detach_policy(
     Path(policy): Path<String>,
@@ -101,7 +101,7 @@ pub(super) async fn detach_policy(
     asker.change(message, |request| Policies::attach(&asker.api, request)).await.map(Json)
 }
 
-/// Delete a policy. Once none is for anybody, clients may do everything.
+/// Delete a policy. If no policy remains attached in the tenant, its clients are unrestricted.
 #[utoipa::path(delete, path = "/api/v1/policies/{name}", params(("name" = inline(NameText), Path), OfTenant), responses((status = 200, body = Change)))]
 pub(super) async fn delete_policy(
     State(rest): State<Rest>,

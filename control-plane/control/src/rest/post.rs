@@ -1,4 +1,4 @@
-//! Requests that make or change something, once however often they come.
+//! Idempotent POST requests.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -20,12 +20,12 @@ use crate::access::Caller;
 use crate::api::{Api, ask, request};
 use crate::status::repeated;
 
-/// The header with which a program says that a request is the same as an earlier one.
+/// The header that identifies retries of the same request.
 pub(super) const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
-/// Bytes of its value.
+/// The maximum length of an idempotency key, in bytes.
 pub(super) const IDEMPOTENCY_KEY_MAX: usize = 255;
 
-/// Who asks for something, and what the request says.
+/// The caller and the body of a POST request.
 pub(super) struct Post<T>(pub(super) Asker, pub(super) T);
 
 /// A caller, and the services for its request.
@@ -63,15 +63,15 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     Ok(Some(key.to_owned()))
 }
 
-/// What came of a request.
+/// The result of a request.
 pub(super) enum Done<T> {
     Now(T),
-    /// By an earlier request with the same key.
+    /// An earlier request with the same key made the change.
     Before(Outcome),
 }
 
 impl Asker {
-    /// Has a service do what the request asks for, unless that was done before.
+    /// Calls a service, unless an earlier request with the same key has already made the change.
     pub(super) async fn ask<M, T, F>(
         &self,
         message: M,
@@ -89,7 +89,7 @@ impl Asker {
         }
     }
 
-    /// As [`Asker::ask`], where the answer is the same both times.
+    /// Like [`Asker::ask`], for requests whose retries get the same response type without a lookup.
     pub(super) async fn change<M, F>(
         &self,
         message: M,
@@ -107,7 +107,7 @@ impl Asker {
         })
     }
 
-    /// Asks for what was made before.
+    /// Looks up a resource that an earlier request created.
     pub(super) async fn look_up<M, T, F>(
         &self,
         message: M,
@@ -120,12 +120,13 @@ impl Asker {
     }
 }
 
-/// What was made: 201 for the request that did it, 200 for those that came after it.
+/// The result of a change. A creation returns 201, and a retry of it 200.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Made<T> {
     #[serde(flatten)]
     made: T,
-    /// By an earlier request with the same `Idempotency-Key`. What is secret about it was in the first answer alone.
+    /// True if an earlier request with the same `Idempotency-Key` made the change. Secrets are returned only
+    /// in the first response.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     repeated: bool,
 }

@@ -1,4 +1,4 @@
-//! Errors as RFC 9457 has them.
+//! Problem details (RFC 9457).
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -11,19 +11,19 @@ use utoipa::ToSchema;
 use crate::error::Error;
 use crate::status::{FIELD, REMEDY, http_code, said};
 
-/// What is wrong, and what to do next.
+/// An error and its remedy.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Problem {
-    /// In a few words, the same for each `status`.
+    /// The reason phrase of `status`.
     title: &'static str,
-    /// The code of the answer.
+    /// The HTTP status code.
     status: u16,
-    /// What is wrong.
+    /// A description of the error.
     detail: String,
-    /// The part of the request that is wrong.
+    /// The invalid field, parameter or header.
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<String>,
-    /// What to do next.
+    /// How to fix the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     remedy: Option<String>,
     /// When there is nothing to delete: a revision whose fence covers any earlier deletion.
@@ -44,7 +44,7 @@ impl Problem {
         }
     }
 
-    /// Names the part of the request.
+    /// Sets the invalid field.
     pub(super) fn about(self, field: Option<String>) -> Problem {
         Problem { field, ..self }
     }
@@ -53,14 +53,14 @@ impl Problem {
         Problem { field: self.field, remedy: self.remedy, ..Problem::new(status, self.detail) }
     }
 
-    /// A part of the request that is not valid.
+    /// Returns a 400 for an invalid field.
     pub(super) fn wrong(field: &str, remedy: impl Into<String>) -> Problem {
         let (field, remedy) = (field.to_owned(), remedy.into());
         let detail = format!("{field} is not valid: {remedy}");
         Problem { field: Some(field), remedy: Some(remedy), ..Problem::new(StatusCode::BAD_REQUEST, detail) }
     }
 
-    /// What was made is not there any more.
+    /// Returns a 404 for a resource that was deleted after its creation.
     pub(super) fn gone() -> Problem {
         Problem::not_found("it was made, and somebody else has deleted it since")
     }

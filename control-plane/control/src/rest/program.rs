@@ -1,4 +1,4 @@
-//! Who calls: a program with a token.
+//! Authenticates API clients by token.
 
 use axum::extract::{FromRequestParts, MatchedPath};
 use axum::http::request::Parts;
@@ -12,7 +12,7 @@ use super::{Problem, Rest};
 use crate::access::Caller;
 use crate::error::Error;
 
-/// The caller of a request, limited to the tenant that `?tenant=` names. Every route authenticates through this.
+/// The caller, limited to the tenant that `?tenant=` names. Every route authenticates through this.
 #[derive(Clone)]
 pub(super) struct Program(pub(super) Caller);
 

@@ -17,7 +17,7 @@ use super::{Answer, Problem, Rest, tags};
 use crate::access::Caller;
 use crate::api::ask;
 
-/// The cluster's settings.
+/// List the cluster's settings.
 #[utoipa::path(get, path = "/api/v1/settings", responses((status = 200, body = List<Setting>)))]
 pub(super) async fn settings(State(rest): State<Rest>, Program(caller): Program) -> Answer<List<Setting>> {
     let answer =
@@ -25,7 +25,7 @@ pub(super) async fn settings(State(rest): State<Rest>, Program(caller): Program)
     Ok(Json(List::new(answer.revision, answer.settings)))
 }
 
-/// A setting.
+/// Get a setting.
 #[utoipa::path(get, path = "/api/v1/settings/{key}", params(("key" = String, Path)), responses((status = 200, body = Setting)))]
 pub(super) async fn setting(
     State(rest): State<Rest>,
@@ -84,7 +84,7 @@ pub(super) async fn put_setting(
     set(&rest, caller, &headers, key, value, dry_run).await
 }
 
-/// Give a setting its default.
+/// Reset a setting to its default.
 #[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "As for PUT")), responses((status = 200, body = SettingResult)))]
 pub(super) async fn delete_setting(
     State(rest): State<Rest>,
@@ -125,7 +125,7 @@ async fn set(
     let is_conditional = before.is_some();
     let message = v1::SetSettingRequest { key, value, before };
     match ask(caller, message, |request| Settings::set(&rest.api, request)).await {
-        // By another request, in this moment.
+        // A concurrent request changed the setting.
         Err(status) if is_conditional && status.code() == Code::FailedPrecondition => Err(changed()),
         answer => Ok(Json(SettingResult::Changed(answer?.into()))),
     }

@@ -1,4 +1,4 @@
-//! States of credentials: what suspends, reactivates, revokes and deletes them.
+//! Suspends, reactivates, revokes and deletes credentials.
 
 use axum::Json;
 use axum::extract::State;
@@ -18,12 +18,12 @@ use crate::access::Caller;
 use crate::api::ask;
 use crate::error::Error;
 
-/// The state that something is to have.
+/// The desired state.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PutState {
     pub(super) state: Wanted,
-    /// Why it is revoked, as RFC 5280 has it.
+    /// The revocation reason (RFC 5280).
     #[serde(default)]
     pub(super) reason: Reason,
     /// For the audit log, at most 256 bytes.
@@ -34,11 +34,11 @@ pub(super) struct PutState {
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Wanted {
-    /// What was suspended is let in again.
+    /// Reactivates a suspended credential.
     Active,
-    /// Refused until it is active again. Its sessions are cut.
+    /// Rejected until reactivated. Its sessions are cut.
     Suspended,
-    /// Refused for good.
+    /// Rejected permanently.
     Revoked,
     Deleted,
 }
@@ -102,7 +102,7 @@ pub(super) async fn put_certificate_state(
     put_state(&rest, caller, Selector::CertificateId(id), wanted, dry_run).await
 }
 
-/// Change the state of the password of a username.
+/// Change the state of a username's password.
 #[utoipa::path(put, path = "/api/v1/passwords/{username}/state", params(("username" = String, Path), OfTenant, DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_password_state(
     State(rest): State<Rest>,
@@ -116,7 +116,7 @@ pub(super) async fn put_password_state(
     put_state(&rest, caller, selector, wanted, dry_run).await
 }
 
-/// Change the state of a token of a device.
+/// Change the state of a device token.
 #[utoipa::path(put, path = "/api/v1/tokens/{id}/state", params(("id" = String, Path, pattern = "^[0-9a-f]{32}$"), DryRun), request_body = PutState, responses((status = 200, body = TransitionResult)))]
 pub(super) async fn put_token_state(
     State(rest): State<Rest>,
@@ -142,7 +142,7 @@ async fn put_state(
     Ok(Json(result(transition, &target, dry_run, answer)))
 }
 
-/// What asks for a state.
+/// Builds the gRPC request for a desired state.
 pub(super) fn wire(
     selector: v1::Selector,
     PutState { state, reason, comment }: PutState,

@@ -1,4 +1,4 @@
-//! Tags of answers (RFC 9110 section 8.8.3): whoever has one already is not sent the same again.
+//! Entity tags (RFC 9110 section 8.8.3), for conditional requests.
 
 use axum::body::to_bytes;
 use axum::extract::Request;
@@ -13,7 +13,7 @@ use super::Problem;
 /// Bytes of the hash in a tag.
 const LENGTH: usize = 16;
 
-/// The tag of an answer. It does not depend on the revision at which something was read: then it is weak.
+/// Returns the entity tag of a body. A `revision` field is ignored, which makes the tag weak.
 pub(super) fn tag(answer: &[u8]) -> String {
     let of = |bytes: &[u8]| format!("\"{}\"", revoq_view::hex(&Sha256::digest(bytes)[..LENGTH]));
     let mut value = serde_json::from_slice(answer).unwrap_or(Value::Null);
@@ -23,13 +23,13 @@ pub(super) fn tag(answer: &[u8]) -> String {
     }
 }
 
-/// Whether a header names a tag, or any.
+/// Whether a header lists `tag` or `*`.
 pub(super) fn names(headers: &HeaderMap, header: HeaderName, tag: &str) -> bool {
     let values = headers.get_all(header).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim).any(|named| named == "*" || named == tag)
 }
 
-/// Gives what is read its tag.
+/// Adds an `ETag` to JSON responses to GET, and handles `If-None-Match`.
 pub(super) async fn add(request: Request, next: Next) -> Response {
     if request.method() != Method::GET {
         return next.run(request).await;
@@ -42,7 +42,7 @@ pub(super) async fn add(request: Request, next: Next) -> Response {
         return response;
     }
     let (mut parts, body) = response.into_parts();
-    // It is in memory already.
+    // The body is already in memory.
     let Ok(answer) = to_bytes(body, usize::MAX).await else {
         return Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the answer broke off").into_response();
     };

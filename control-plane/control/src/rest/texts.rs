@@ -1,4 +1,4 @@
-//! Texts that follow a rule, as the description of the API tells it. The services parse them.
+//! String types whose patterns appear in the OpenAPI document. The services validate them.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -19,7 +19,7 @@ macro_rules! texts {
     )*};
 }
 
-/// Where it is left out, and not where it is empty, everything is meant.
+/// Deserializes an optional filter. An absent filter matches everything; an empty one is rejected.
 pub(super) fn given<'de, D: Deserializer<'de>, T: From<String>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
@@ -31,21 +31,21 @@ pub(super) fn given<'de, D: Deserializer<'de>, T: From<String>>(
 texts! {
     /// The name of a tenant, an authority or a policy.
     NameText: "^[a-z0-9][a-z0-9._-]{0,63}$";
-    /// The name of a device: of any language, without `/` and invisible characters.
+    /// The name of a device, in any script, without `/` or invisible characters.
     DeviceText: r"^(?=.*\S)[^/\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]{1,128}$";
-    /// In the subject of a certificate.
+    /// The common name in a certificate's subject.
     CommonNameText: r"^[^\u0000-\u001f\u007f-\u009f]{0,64}$";
-    /// The name of a program or a person.
+    /// The name of an API token or a person.
     AdministratorText: "^[A-Za-z0-9][A-Za-z0-9._:@-]{0,63}$";
     UsernameText: "^[!-.0-~]{1,128}$";
     /// The value of a label.
     LabelText: "^[A-Za-z0-9._-]{0,63}$";
-    /// A label with its value.
+    /// A label, as `key=value`.
     LabelledText: "^[A-Za-z0-9._/-]{1,63}=[A-Za-z0-9._-]{0,63}$";
-    /// An id, or where that is said a fingerprint.
+    /// An id or, where stated, a fingerprint.
     IdText: "^[0-9a-f]{32}([0-9a-f]{32})?$";
-    /// A token as its device shows it.
+    /// A token as the device sends it.
     TokenText: "^[!-\"$-*,-.0-~]{6,128}$";
-    /// PEM, of which there may be several one after the other.
+    /// One or more PEM blocks.
     PemText: "^-----BEGIN ";
 }

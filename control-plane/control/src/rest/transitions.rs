@@ -15,13 +15,13 @@ use super::states::{PutState, Reason, Wanted, result, wire};
 use super::texts::{DeviceText, IdText, LabelledText, NameText, UsernameText};
 use crate::error::Error;
 
-/// The state that some credentials are to have.
+/// The desired state of the selected credentials.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewTransition {
     selector: Selected,
     state: Wanted,
-    /// Why they are revoked, as RFC 5280 has it.
+    /// The revocation reason (RFC 5280).
     #[serde(default)]
     reason: Reason,
     /// For the audit log, at most 256 bytes.
@@ -30,13 +30,13 @@ pub(super) struct NewTransition {
     comment: String,
 }
 
-/// Which: one of these.
+/// The credentials to change. Give exactly one selector.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 enum Selected {
     /// A certificate, by its id or its SHA-256 fingerprint.
     Certificate(IdText),
-    /// A certificate by the number that its issuer gave it.
+    /// A certificate, by its issuer and serial number.
     #[serde(rename = "serial")]
     Numbered(Numbered),
     /// A device with all its credentials.
@@ -58,9 +58,10 @@ enum Selected {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Numbered {
-    /// As openssl, Windows and browsers print it; `0x10` for digits that could be decimal too.
+    /// The serial number as OpenSSL, Windows or browsers print it. Prefix `0x` if the digits could be
+    /// decimal.
     number: String,
-    /// A distinguished name, or the issuer's certificate, PEM, which tells authorities of one name apart.
+    /// A distinguished name, or the issuer's certificate in PEM to distinguish authorities of the same name.
     issuer: String,
 }
 
@@ -68,7 +69,7 @@ struct Numbered {
 #[serde(deny_unknown_fields)]
 struct IssuedBefore {
     time: Timestamp,
-    /// By this authority alone.
+    /// Only certificates issued by this authority.
     #[serde(default)]
     authority: Option<NameText>,
 }
@@ -117,7 +118,7 @@ fn issuer(text: &str) -> Result<IssuerName, Error> {
     Ok(IssuerName { issuer: Issuer::Der(subject), text: subject_text, certificate })
 }
 
-/// Change the state of whatever a selector names.
+/// Change the state of the credentials that a selector matches.
 #[utoipa::path(post, path = "/api/v1/transitions", params(OfTenant, DryRun), request_body = NewTransition, responses((status = 200, body = Made<TransitionResult>)))]
 pub(super) async fn transition(
     OfTenant { tenant }: OfTenant,

@@ -1,4 +1,4 @@
-//! Somebody who follows messages: what comes from all broker nodes, made into what a person can read.
+//! Merges the messages from all broker nodes into one rate-limited stream for a follower.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,31 +13,31 @@ use tonic::Status;
 use super::{ClientMessage, Update};
 use crate::plane::Plane;
 
-/// Messages that are shown in a second, ...
+/// The maximum number of messages shown per second.
 const MESSAGES_MAX: usize = 100;
-/// ... and bytes of their payloads. One is always shown.
+/// The maximum payload bytes shown per second. The first message of each second is exempt.
 const BYTES_MAX: usize = 256 * 1024;
-/// Updates that wait to be taken.
+/// The maximum number of queued updates.
 const UPDATES_MAX: usize = 256;
 const SECOND: Duration = Duration::from_secs(1);
-/// A broker node that says nothing for so long is not followed.
+/// A broker node that is silent for this long is reported as missing.
 const SILENT: Duration = Duration::from_secs(3);
-/// Between two looks at which broker nodes there are.
+/// The interval between refreshes of the broker node list.
 const LOOKS: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// The state of one follower's stream.
 pub(crate) struct Follower {
     updates: mpsc::Sender<Result<Update, Status>>,
     begun: Instant,
-    /// Broker nodes that may have clients, since when they are known to. `None`: nobody has said yet.
+    /// The broker nodes that may have clients, with name and time first seen. `None` until the first refresh.
     nodes: Option<BTreeMap<u64, (String, Instant)>>,
-    /// When each of them last sent anything.
+    /// When each node last sent anything.
     heard: HashMap<u64, Instant>,
-    /// The names of missing nodes, as they were told.
+    /// The names of the missing nodes, as last reported.
     told: Option<Vec<String>>,
-    /// In this second: messages that are shown, ...
+    /// The number of messages shown in the current second.
     shown: usize,
-    /// ... and their bytes.
+    /// The payload bytes shown in the current second.
     shown_bytes: usize,
     left_out: u64,
 }
@@ -58,7 +58,7 @@ impl Follower {
         (follower, receiver)
     }
 
-    /// Runs until the receiver is dropped, or `check` fails. It is called before each batch and every second.
+    /// Runs until the receiver is dropped or `check` fails. `check` runs before each batch and every second.
     pub(crate) async fn run(
         mut self,
         plane: Arc<Plane>,
@@ -89,7 +89,7 @@ impl Follower {
                 break status;
             }
         };
-        // Nothing more is copied, even if nobody receives this.
+        // Close the tap first, because the send may block.
         drop(tapped);
         let _ = self.updates.send(Err(status)).await;
     }
@@ -127,7 +127,8 @@ impl Follower {
         self.tell_missing(now);
     }
 
-    /// Says which nodes are missing, if that is news. The first time it waits until all have been heard, or had time enough.
+    /// Reports the missing nodes if they have changed. The first report waits until every node has responded
+    /// or timed out.
     fn tell_missing(&mut self, now: Instant) {
         let Some(nodes) = &self.nodes else { return };
         let is_complete = nodes.keys().all(|node| self.heard.contains_key(node));
@@ -143,7 +144,7 @@ impl Follower {
         }
     }
 
-    /// False: too much waits already.
+    /// Queues an update. Returns `false` if the queue is full or closed.
     fn tell(&self, update: Update) -> bool {
         self.updates.try_send(Ok(update)).is_ok()
     }

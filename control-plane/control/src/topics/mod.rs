@@ -1,12 +1,12 @@
-//! What clients publish, shown to administrators who follow it; and what administrators publish.
+//! Lets administrators follow and publish MQTT messages.
 //!
 //! ```text
-//!  broker nodes ──▶ the replicas that serve them ──▶ the replica that was asked ──▶ who follows
+//!  broker nodes ──▶ the replicas that serve them ──▶ the replica that was called ──▶ the follower
 //! ```
 //!
-//! A [tap](taps) is what a broker node knows of somebody who follows messages. It is ordered anew each second, and closes
-//! where no order comes: so nothing need be taken back, whoever dies, and a node that changes its replica goes on. What is too
-//! much is left out by the broker node, and counted.
+//! A [tap](taps) is a broker node's record of a follower. It is renewed every second and closes when renewals
+//! stop. So no failure requires cleanup, and a tap survives a node's move to another replica. The broker node
+//! drops and counts messages above its rate limit.
 
 mod follower;
 mod publishing;
@@ -27,13 +27,13 @@ pub(crate) struct Followed {
     pub(crate) of: FollowedOf,
 }
 
-/// Whose, or to which topics.
+/// The device or topic filter to follow.
 pub(crate) enum FollowedOf {
     Device(DeviceName),
     Topics(TopicFilter),
 }
 
-/// What an administrator publishes.
+/// A message that an administrator publishes.
 pub(crate) struct NewMessage {
     pub(crate) tenant: TenantName,
     pub(crate) topic: Topic,
@@ -42,27 +42,27 @@ pub(crate) struct NewMessage {
     pub(crate) retain: bool,
 }
 
-/// What somebody who follows messages is told.
+/// An item in a follower's stream.
 pub(crate) enum Update {
     Message(ClientMessage),
-    /// So many more came since the last time than are shown.
+    /// The number of messages dropped since the previous report.
     LeftOut(u64),
-    /// Names of the broker nodes whose clients are not followed now. Comes first, and whenever it changes.
+    /// The names of the broker nodes whose clients are not followed. Sent first, and on every change.
     Missing(Vec<String>),
 }
 
-/// A message as its broker node tells of it.
+/// A message as its broker node reports it.
 pub(crate) struct ClientMessage {
     pub(crate) time: Millis,
     pub(crate) topic: String,
-    /// Who published it; both are empty where nobody knows.
+    /// The publishing device. This and `client_id` are empty if unknown.
     pub(crate) device: String,
     pub(crate) client_id: String,
     pub(crate) qos: u32,
     pub(crate) retain: bool,
-    /// Of the whole payload, ...
+    /// The size of the whole payload, in bytes.
     pub(crate) size: u64,
-    /// ... of which this is the beginning.
+    /// The payload, possibly truncated.
     pub(crate) payload: Bytes,
 }
 

@@ -1,4 +1,4 @@
-//! Administrators' messages: one broker node publishes each of them.
+//! Publishes an administrator's message through one broker node.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use super::NewMessage;
 use crate::lease::moment;
 use crate::plane::Plane;
 
-/// For a broker node: longer than an election takes, which the message may have to wait for.
+/// The timeout for the broker node's response. It exceeds an election, which may delay the message.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 
 impl Plane {
-    /// Has a broker node publish a message, of whatever replica. Whether somebody subscribes to its topic.
+    /// Publishes a message through a broker node of any replica. Returns whether the topic has subscribers.
     pub(crate) async fn publish(&self, message: NewMessage) -> Result<bool, Status> {
         let message = v1::PublishRequest::from(message);
         let status = self.group.status();
         let others = status.members.iter().filter(|member| member.node != status.node);
         let mut answer = self.publish_here(message.clone()).await;
         for member in others {
-            // Otherwise one may have published it.
+            // After any other error, the message may already have been published.
             if answer.as_ref().is_err_and(is_unsent) {
                 answer = self.publish_at(&member.address, message.clone()).await;
             }
@@ -30,7 +30,7 @@ impl Plane {
         Ok(answer?.has_subscribers)
     }
 
-    /// The same with the broker nodes that this replica serves. `UNAVAILABLE`: there is none.
+    /// Publishes through a broker node that this replica serves. Fails with `UNAVAILABLE` if there is none.
     pub(crate) async fn publish_here(
         &self,
         message: v1::PublishRequest,

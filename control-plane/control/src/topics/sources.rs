@@ -1,4 +1,4 @@
-//! Where copies of messages come from: the broker nodes of this replica, and those of the others.
+//! Collects copies of messages from the broker nodes of this replica and of the other replicas.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use super::taps::Tap;
 use super::{Followed, Update};
 use crate::plane::Plane;
 
-/// Taps are ordered, and other replicas looked for, this often.
+/// The interval at which taps are renewed and the list of replicas is refreshed.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 impl Plane {
-    /// Tells what clients publish on all broker nodes, until nobody takes the updates. `check` says each second whether they may
-    /// still be given.
+    /// Streams the messages that clients publish on all broker nodes, until the stream is dropped. `check`
+    /// reauthorizes the follower before each batch and every second.
     pub(crate) fn follow<C>(
         self: &Arc<Plane>,
         followed: &Followed,
@@ -41,7 +41,7 @@ impl Plane {
         ReceiverStream::new(updates)
     }
 
-    /// Fills a tap from the broker nodes that this replica serves, until nobody takes the copies.
+    /// Fills a tap from the broker nodes that this replica serves, until the receiver is dropped.
     pub(crate) async fn tap_here(self: Arc<Plane>, tap: Tap, of: v1::FollowRequest) {
         let order = control_message::Tap { tap: tap.number, of: Some(of) };
         loop {
@@ -55,11 +55,11 @@ impl Plane {
         }
     }
 
-    /// The same from those that the other replicas serve.
+    /// Fills a tap from the broker nodes that the other replicas serve.
     async fn tap_elsewhere(self: Arc<Plane>, of: v1::FollowRequest, copies: mpsc::Sender<v1::PeerTapped>) {
         let (mut tasks, mut asked) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
         loop {
-            // One that failed is asked again, perhaps at another address.
+            // Retry replicas whose stream has ended. Their address may have changed.
             asked.retain(|_, task| !task.is_finished());
             while tasks.try_join_next().is_some() {}
             let status = self.group.status();

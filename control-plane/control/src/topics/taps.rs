@@ -1,4 +1,4 @@
-//! The taps that this replica has ordered, and where their copies go.
+//! The open taps of this replica, and the routing of their copies.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use revoq_proto::v1::PeerTapped;
 use revoq_proto::v1::broker_message::Tapped;
 use tokio::sync::mpsc;
 
-/// Taps at a time. Each is at every replica, so that these are all of the cluster.
+/// The maximum number of open taps. Each tap exists on every replica, so the limit is cluster-wide.
 pub(crate) const FOLLOWERS_MAX: usize = 32;
-/// Messages of broker nodes that wait for one who follows: what is beyond is left out.
+/// The maximum number of batches queued for a follower. Further ones are dropped.
 const WAITING_MAX: usize = 64;
-/// Bytes of such a message: a broker node that sends more is not heard.
+/// The maximum size of a batch, in bytes. The messages of a larger one are dropped and counted.
 const BYTES_MAX: usize = 512 * 1024;
 
-/// See the module.
+/// The open taps, by number.
 #[derive(Default)]
 pub(crate) struct Taps(Mutex<Open>);
 
@@ -29,7 +29,7 @@ struct Open {
 
 struct Line {
     copies: mpsc::Sender<PeerTapped>,
-    /// For which there was no room.
+    /// The number of messages dropped because the queue was full.
     left_out: u64,
 }
 
@@ -37,12 +37,12 @@ struct Line {
 pub(crate) struct Tap {
     taps: Arc<Taps>,
     pub(crate) number: u64,
-    /// What the broker nodes send.
+    /// The queue for batches from broker nodes.
     pub(crate) copies: mpsc::Sender<PeerTapped>,
 }
 
 impl Taps {
-    /// `None`: there are too many.
+    /// Opens a tap. Returns `None` if [`FOLLOWERS_MAX`] are open.
     pub(crate) fn open(self: &Arc<Taps>) -> Option<(Tap, mpsc::Receiver<PeerTapped>)> {
         let mut open = self.0.lock();
         if open.lines.len() >= FOLLOWERS_MAX {
@@ -55,7 +55,7 @@ impl Taps {
         Some((Tap { taps: Arc::clone(self), number, copies }, tapped))
     }
 
-    /// A broker node has sent something. It waits for nobody.
+    /// Forwards a batch from a broker node without blocking.
     pub(crate) fn pass(&self, node: NodeId, mut tapped: Tapped) {
         let mut open = self.0.lock();
         let Some(line) = open.lines.get_mut(&tapped.tap) else { return };
