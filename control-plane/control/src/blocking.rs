@@ -1,10 +1,10 @@
-//! Reads that may take long.
+//! Slow reads.
 
 use tokio::task::spawn_blocking;
 
 use crate::error::Error;
 
-/// Runs a read on a thread for blocking work. The threads that serve calls go on meanwhile.
+/// Runs a read on the blocking thread pool, so that the runtime's workers keep serving calls.
 pub(crate) async fn off_the_workers<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

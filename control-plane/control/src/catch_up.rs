@@ -1,8 +1,8 @@
 //! Driver: waits until a starting replica has caught up in every Raft group.
 //!
-//! Operators and orchestrators stop the next replica as soon as this one is ready, so by then it must be able to take
-//! that replica's place. This is checked once. A later outage of the message log does not make the replica unready,
-//! because load balancers would then cut administrators off from revocation.
+//! Operators and orchestrators stop the next replica as soon as this one is ready, so by then it must be able
+//! to take that replica's place. This is checked once. A later outage of the message log does not make the
+//! replica unready, because load balancers would then cut administrators off from revocation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,8 @@ async fn is_current<M: Machine>(group: &Group<M>) -> bool {
     group.is_voter() && matches!(timeout(CURRENT_WITHIN, group.read_barrier()).await, Ok(Ok(_)))
 }
 
-/// Returns why the message log keeps this replica from being ready. `last_led` is when the log last had a leader.
+/// Returns why the message log keeps this replica from being ready. `last_led` is when the log last had a
+/// leader.
 async fn check_messages(plane: &Plane, last_led: &mut Instant) -> Result<Option<String>, Error> {
     let has_log = {
         let reader = plane.stale_read()?;

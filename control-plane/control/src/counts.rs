@@ -1,4 +1,4 @@
-//! What the watch and the limits count. Handles, cheap to clone: each part of a replica has them.
+//! Counters for the watch streams and the limits.
 
 use std::sync::atomic::AtomicU64;
 
@@ -13,53 +13,53 @@ use crate::messages::Figures;
 /// Why a broker is sent a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resync {
-    /// It has nothing yet.
+    /// The broker has no view yet.
     New,
-    /// What follows its revision is not kept any more.
+    /// The events after the broker's revision have been compacted.
     Compacted,
     /// The next event does not fit in a message.
     Oversized,
-    /// Its revision is one that this cluster never reached.
+    /// This cluster never reached the broker's revision.
     Foreign,
 }
 
-/// Why a replica ends a watch stream by itself.
+/// Why a replica closes a watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CutOff {
-    /// Nothing was heard from the broker.
+    /// Nothing was received from the broker.
     Silent,
-    /// The broker takes nothing.
+    /// The broker does not read its stream.
     Stalled,
     /// The node opened another stream.
     Replaced,
 }
 
-/// What holds something back. The names of limits that the replicated state has are the state's own.
+/// A limit that rejects or delays work. The replicated state names its own limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Limit {
-    /// Connections that waited for another to end.
+    /// Connections that waited for a free slot.
     Connections,
-    /// Connections that would have taken descriptors which this process needs for itself.
+    /// Connections that would have used the file descriptors reserved for this process.
     Descriptors,
     /// Brokers that were sent to another replica.
     Watchers,
-    /// Brokers that waited for others to take their snapshot.
+    /// Brokers that waited for a snapshot permit.
     Snapshots,
-    /// Questions to a broker that were not asked.
+    /// Queries that were not sent to a broker.
     Queries,
-    /// Sessions in a broker's answer that were left out.
+    /// Sessions dropped from a broker's response.
     AnswerSessions,
-    /// Cuts in an ack that were left out.
+    /// Cuts dropped from an acknowledgement.
     AckCuts,
-    /// Broker nodes without a link to one that were left out of its renewal.
+    /// Unlinked broker nodes dropped from a renewal.
     NoLinkTo,
-    /// Times that the messages to the leader were thrown away, to begin anew.
+    /// Overflows of the queue to the leader. Each discards the queue and restarts the stream.
     Outbox,
-    /// Renewals of a node that has too many, or too many processes.
+    /// Renewals rejected because a node has too many renewals or processes.
     Renewals,
-    /// Administrators who could not follow messages.
+    /// Rejected requests of administrators to follow messages.
     Followers,
-    /// Parts of the console's pages that could not follow the cluster.
+    /// Rejected live updates of console pages.
     Pages,
     /// Reads of the message log that waited for memory.
     Responses,
@@ -75,13 +75,13 @@ struct Name {
     limit: String,
 }
 
-/// What the watch and the limits count.
+/// Counters for the watch streams and the limits. Clones are cheap and share the values.
 #[derive(Clone, Default)]
 pub(crate) struct Counts {
     snapshots: Family<Reason, Counter<u64, AtomicU64>>,
     cut_off: Family<Reason, Counter<u64, AtomicU64>>,
     limits: Family<Name, Counter<u64, AtomicU64>>,
-    /// Of the replica that leads the log of messages.
+    /// The metrics of the message log's leader.
     pub(crate) messages: Figures,
     /// The size of the responses to reads of the message log that have not been sent yet.
     pub(crate) response_bytes: Gauge,
@@ -149,7 +149,7 @@ impl Counts {
         }
     }
 
-    /// A limit of the replicated state, by the name that its refusal carries: one of a fixed list.
+    /// Counts a rejection by a limit of the replicated state. `name` comes from a fixed list.
     pub(crate) fn state_limit(&self, name: &str) {
         self.named_limit(name, 1);
     }
@@ -161,17 +161,17 @@ impl Counts {
 
 #[cfg(test)]
 impl Counts {
-    /// Snapshots for one reason.
+    /// Returns the number of snapshots sent for a reason.
     pub(crate) fn snapshots_of(&self, reason: &'static str) -> u64 {
         self.snapshots.get_or_create(&Reason { reason }).get()
     }
 
-    /// Streams that were ended for one reason.
+    /// Returns the number of streams closed for a reason.
     pub(crate) fn cut_off_of(&self, reason: &'static str) -> u64 {
         self.cut_off.get_or_create(&Reason { reason }).get()
     }
 
-    /// What one limit refused.
+    /// Returns how often a limit was hit.
     pub(crate) fn limit_of(&self, limit: &str) -> u64 {
         self.limits.get_or_create(&Name { limit: limit.to_owned() }).get()
     }

@@ -1,22 +1,22 @@
-//! The data folder of a replica. Everything secret in it is readable by its owner alone.
+//! The data directory of a replica. Secrets in it are readable only by their owner.
 //!
 //! | file | content |
 //! |---|---|
-//! | `node.toml` | cluster, node id, name and address; written last: with it the folder is complete |
-//! | `authority.pem`, `certificate.pem`, `key.pem` | whom the replica trusts, who it is |
+//! | `node.toml` | cluster, node id, name and address; written last, so it marks the directory complete |
+//! | `authority.pem`, `certificate.pem`, `key.pem` | the replica's trust anchor and identity |
 //! | `key-encryption-key` | seals signing keys; the same on every replica |
 //! | `state/` | `RocksDB`: log and state machine |
 //! | `clock.toml` | the last verified cluster time, against which the clock is checked after a restart |
-//! | `administrator.toml` | the first administrator's bundle, on the replica that founded the cluster |
-//! | `cluster-root-key.pem` | there too: to be moved to a safe place off the machine |
-//! | `founding` | present while a cluster is being founded |
-//! | `joining` | present from the beginning of a join until `state/` is made |
-//! | `gathering` | present until a majority of the replicas votes that were told of each other |
-//! | `messages/` | `RocksDB`: log and state of the messages, where the cluster has them |
-//! | `has-messages` | present once `messages/` is made |
-//! | `survivor` | present while this replica is to go on alone, and has not begun yet |
-//! | `removed` | present once the cluster has removed this replica: nothing else counts any more |
-//! | `former/` | what a replica had that was removed and has joined anew |
+//! | `administrator.toml` | the first administrator's bundle, on the replica that bootstrapped the cluster |
+//! | `cluster-root-key.pem` | on the same replica; to be moved to a safe place off the machine |
+//! | `founding` | present while a cluster is being bootstrapped |
+//! | `joining` | present from the start of a join until `state/` is created |
+//! | `gathering` | present until a majority of the configured replicas are voters |
+//! | `messages/` | `RocksDB`: the message log and its state, if the cluster uses it |
+//! | `has-messages` | present once `messages/` is created |
+//! | `survivor` | present while a forced recovery from this replica is pending |
+//! | `removed` | present once the cluster has removed this replica; overrides all other files |
+//! | `former/` | the previous data of a replica that was removed and has rejoined |
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -51,7 +51,8 @@ const HAS_MESSAGES: &str = "has-messages";
 const SURVIVOR: &str = "survivor";
 const REMOVED: &str = "removed";
 const FORMER: &str = "former";
-/// What makes the folder that of a member, the state first. An administrator's file and the root key belong to people.
+/// The files of a membership, state first. The administrator's bundle and the root key belong to the
+/// operator.
 const OF_A_MEMBER: [&str; 10] = [
     STATE,
     MESSAGES,
@@ -65,30 +66,30 @@ const OF_A_MEMBER: [&str; 10] = [
     HAS_MESSAGES,
 ];
 
-/// Readable by its owner alone.
+/// Readable only by the owner.
 const PRIVATE: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
-/// What a replica knows of itself before it has read any state.
+/// The identity of a replica, available before it reads any state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) cluster: String,
     pub(crate) node: u64,
     pub(crate) name: String,
-    /// Where it listened at its first start: a drawn port is kept.
+    /// The listen address at the first start. An ephemeral port is reused at later starts.
     pub(crate) listen: SocketAddr,
-    /// Where others reach it.
+    /// The advertised address.
     pub(crate) address: String,
 }
 
-/// The data folder.
+/// The data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct DataFolder {
     path: PathBuf,
 }
 
 impl DataFolder {
-    /// Makes the folder where it does not exist.
+    /// Opens the directory, and creates it if necessary.
     pub(crate) fn open(path: &Path) -> Result<DataFolder, Error> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(Error::file(path))?;
         let folder = DataFolder { path: path.to_owned() };
@@ -96,8 +97,8 @@ impl DataFolder {
         Ok(folder)
     }
 
-    /// A cluster whose founding was cut short promised nothing to anybody: it is founded anew. A member without its
-    /// state did promise: its votes, and that it keeps what it acknowledged.
+    /// Discards an interrupted bootstrap, which has acknowledged nothing and can start over. Rejects a member
+    /// that has lost its state, because it must remember its votes and the entries it acknowledged.
     fn clear_unfinished(&self) -> Result<(), Error> {
         if self.is_removed() {
             return Ok(());
@@ -125,7 +126,7 @@ impl DataFolder {
         Ok(())
     }
 
-    /// The majority of the replicas is lost: from the next start on this one is alone.
+    /// Records that the majority is lost. At the next start, this replica becomes the only member.
     pub(crate) fn note_survival(&self) -> Result<(), Error> {
         self.write(SURVIVOR, PUBLIC, b"")
     }
@@ -134,12 +135,12 @@ impl DataFolder {
         self.path.join(SURVIVOR).exists()
     }
 
-    /// It has begun.
+    /// Marks the forced recovery as done.
     pub(crate) fn end_survival(&self) -> Result<(), Error> {
         self.remove(SURVIVOR)
     }
 
-    /// The cluster has removed this replica: its votes and its data count nowhere any more.
+    /// Records that the cluster has removed this replica, which invalidates its votes and its data.
     pub(crate) fn note_removal(&self) -> Result<(), Error> {
         self.write(REMOVED, PUBLIC, b"")
     }
@@ -148,7 +149,8 @@ impl DataFolder {
         self.path.join(REMOVED).exists()
     }
 
-    /// Makes room for another membership. What there was is kept until the next time.
+    /// Moves the member's files to `former/`, so that the replica can rejoin. The previous `former/` is
+    /// deleted.
     pub(crate) fn clear(&self) -> Result<(), Error> {
         let former = self.path.join(FORMER);
         if self.state().exists() && former.exists() {
@@ -164,27 +166,27 @@ impl DataFolder {
         self.remove(REMOVED)
     }
 
-    /// Marks the beginning of a join, which [`DataFolder::settle`] ends.
+    /// Marks the start of a join, which [`DataFolder::settle`] ends.
     pub(crate) fn begin_joining(&self) -> Result<(), Error> {
         self.write(JOINING, PUBLIC, b"")
     }
 
-    /// A join was begun here, and nothing was promised to anybody yet.
+    /// Returns whether a join has started, but the replica has not voted or acknowledged anything yet.
     pub(crate) fn is_joining(&self) -> bool {
         self.path.join(JOINING).exists()
     }
 
-    /// The store is made: from now on a member without it has lost it.
+    /// Records that the credential store exists. From now on, a missing store means data loss.
     pub(crate) fn settle(&self) -> Result<(), Error> {
         if self.is_joining() { self.remove(JOINING) } else { Ok(()) }
     }
 
-    /// The store of the messages is made: from now on a member without it has lost it.
+    /// Records that the message store exists. From now on, a missing store means data loss.
     pub(crate) fn settle_messages(&self) -> Result<(), Error> {
         if self.path.join(HAS_MESSAGES).exists() { Ok(()) } else { self.write(HAS_MESSAGES, PUBLIC, b"") }
     }
 
-    /// From now on a majority of the replicas is awaited before the cluster serves.
+    /// Records that the cluster must wait for a majority of the replicas before it serves.
     pub(crate) fn begin_gathering(&self) -> Result<(), Error> {
         self.write(GATHERING, PUBLIC, b"")
     }
@@ -193,23 +195,23 @@ impl DataFolder {
         self.path.join(GATHERING).exists()
     }
 
-    /// It votes.
+    /// Records that a majority of the replicas are voters.
     pub(crate) fn end_gathering(&self) -> Result<(), Error> {
         self.remove(GATHERING)
     }
 
-    /// Marks the beginning of a founding; [`DataFolder::complete`] ends it.
+    /// Marks the start of a bootstrap, which [`DataFolder::complete`] ends.
     pub(crate) fn begin_founding(&self) -> Result<(), Error> {
         self.write(FOUNDING, PUBLIC, b"")
     }
 
-    /// From now on the folder belongs to this member.
+    /// Assigns the directory to this member.
     pub(crate) fn complete(&self, member: &Member) -> Result<(), Error> {
         self.write_toml(NODE, member)?;
         self.remove(FOUNDING)
     }
 
-    /// `None` where the folder is new.
+    /// Returns `None` if the directory is new.
     pub(crate) fn member(&self) -> Result<Option<Member>, Error> {
         self.read_toml(NODE)
     }
@@ -257,7 +259,7 @@ impl DataFolder {
         self.path.join(ADMINISTRATOR)
     }
 
-    /// The root's key, which the operator takes away.
+    /// Writes the root key, which the operator must move elsewhere.
     pub(crate) fn write_root_key(&self, pkcs8: &[u8]) -> Result<(), Error> {
         let text = Zeroizing::new(pem::encode(pem::PRIVATE_KEY, pkcs8));
         self.write(ROOT_KEY, PRIVATE, text.as_bytes())
@@ -294,7 +296,7 @@ impl DataFolder {
         fs::read_to_string(&path).map_err(Error::file(&path))
     }
 
-    /// Whole or not at all, and on disk when this returns.
+    /// Writes a file atomically and durably.
     fn write(&self, name: &str, mode: u32, content: &[u8]) -> Result<(), Error> {
         let path = self.path.join(name);
         let temporary = self.path.join(format!("{name}.new"));
@@ -362,7 +364,7 @@ mod tests {
         Ok(())
     }
 
-    /// As a store leaves it.
+    /// Creates the files by which a store is recognized.
     fn make_store(path: &Path) -> std::io::Result<()> {
         fs::create_dir_all(path.join("rocksdb"))?;
         fs::write(path.join("rocksdb/CURRENT"), "MANIFEST-000001\n")
@@ -380,7 +382,7 @@ mod tests {
         assert!(!data.state().exists() && !data.messages().exists(), "the bootstrap starts again");
         make_store(&data.state())?;
         data.complete(&member())?;
-        // The founding was cut short between its last two steps.
+        // The bootstrap was interrupted between its last two steps.
         data.begin_founding()?;
         assert!(DataFolder::open(root.path())?.state().exists());
         assert!(!root.path().join(FOUNDING).exists());
@@ -395,7 +397,7 @@ mod tests {
     fn a_member_that_lost_its_state_is_refused() -> Result<(), Box<dyn std::error::Error>> {
         let root = tempfile::tempdir()?;
         let data = DataFolder::open(root.path())?;
-        // A join may be cut short after each of its steps.
+        // A join can be interrupted after any step.
         data.begin_joining()?;
         assert!(DataFolder::open(root.path())?.is_joining());
         data.complete(&member())?;
@@ -427,7 +429,7 @@ mod tests {
             make_store(&data.state())?;
             data.complete(&member())?;
             data.note_removal()?;
-            // It may be cut short after each step.
+            // Clearing can be interrupted after any step.
             fs::remove_file(root.path().join(NODE))?;
             let data = DataFolder::open(root.path())?;
             assert!(data.is_removed(), "round {round}");
@@ -446,7 +448,7 @@ mod tests {
         let data = DataFolder::open(root.path())?;
         make_store(&data.state())?;
         data.complete(&member())?;
-        // The start was cut short while the store was made: nobody has heard of it yet.
+        // The start was interrupted while the store was being created, before any other replica knew of it.
         fs::create_dir_all(data.messages().join("rocksdb"))?;
         DataFolder::open(root.path())?;
         make_store(&data.messages())?;

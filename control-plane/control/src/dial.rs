@@ -1,11 +1,11 @@
-//! How replicas reach each other.
+//! Connections between replicas.
 
 use revoq_consensus::{Dial, Error};
 use revoq_proto::client::{Identity, Options, Tls, endpoint};
 use tonic::codegen::http::Uri;
 use tonic::transport::Channel;
 
-/// Channels with the certificate of this replica.
+/// Creates channels that present this replica's certificate.
 pub(crate) struct MutualTls {
     tls: Tls,
     origin: Option<Uri>,
@@ -16,7 +16,7 @@ impl MutualTls {
         MutualTls { tls: Tls::Mutual(identity), origin: None }
     }
 
-    /// Calls name this host, whatever the address is.
+    /// Returns a dialer whose requests name `host` as their authority, regardless of the address.
     pub(crate) fn to_host(&self, host: &str) -> MutualTls {
         let origin = Uri::builder().scheme("https").authority(host).path_and_query("/").build();
         MutualTls { tls: self.tls.clone(), origin: Some(origin.expect("the name of a host")) }

@@ -1,4 +1,4 @@
-//! The crate's error: variants by who is at fault and what to do.
+//! The crate's error type. Variants are grouped by fault and remedy.
 
 use std::fmt;
 use std::io;
@@ -7,49 +7,49 @@ use std::path::PathBuf;
 use revoq_credentials::{Outcome, Refusal, Revision};
 use revoq_rows::ReadError;
 
-/// Values in messages are cut here, so that a peer cannot fill the log.
+/// Values in error messages are truncated to this length, so that a peer cannot flood the log.
 const VALUE_CHARACTERS_MAX: usize = 64;
 
-/// What can go wrong in a replica.
+/// An error in a replica.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A setting of the process; the operator corrects it.
+    /// A setting of the process is invalid. The operator must correct it.
     #[error("{origin}: {key} = \"{value}\": {remedy}")]
     Config {
         /// The file, environment variable or flag.
         origin: String,
         /// The key inside it.
         key: String,
-        /// What stands there.
+        /// The invalid value.
         value: String,
-        /// What it should be.
+        /// The expected value.
         remedy: String,
     },
-    /// The configuration file as a whole; the operator corrects it.
+    /// The configuration file as a whole is invalid. The operator must correct it.
     #[error("{}: {problem}", path.display())]
     ConfigFile {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it, and in which line.
+        /// The problem and its line number.
         problem: String,
     },
-    /// A file of the data folder cannot be read or written.
+    /// A file in the data directory cannot be read or written.
     #[error("{}: {cause}", path.display())]
     File {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// A file of the data folder, or a stored row, is not what it should be.
+    /// A file in the data directory, or a stored row, is corrupt.
     #[error("{what} is damaged: {detail}")]
     Corrupt {
-        /// Which.
+        /// The file or row.
         what: String,
-        /// How.
+        /// A description of the damage.
         detail: String,
     },
-    /// The data folder is a member's, and its state is gone.
+    /// The data directory belongs to a member, but its state is missing.
     #[error(
         "there is no state in {}, and the folder is that of a member of the cluster: a replica that has forgotten its \
          votes must not vote again; {}",
@@ -57,10 +57,10 @@ pub enum Error {
         revoq_consensus::replacement()
     )]
     StateGone {
-        /// Where the state was.
+        /// The path of the missing state.
         path: PathBuf,
     },
-    /// An administrator has told this replica to go on without the others.
+    /// An administrator has forced a recovery from this replica, which must restart.
     #[error("this replica was told to go on alone: start it again, and it does")]
     Survivor,
     /// The cluster has removed this replica.
@@ -69,72 +69,72 @@ pub enum Error {
          resize`, and it joins anew"
     )]
     Removed,
-    /// The state needs what this program does not know.
+    /// The state requires features that this binary does not support.
     #[error(
         "this program is too old for its cluster, which uses {features}: start a release that knows it; the data folder is \
          sound"
     )]
     Outdated {
-        /// Names of features.
+        /// The names of the features.
         features: String,
     },
-    /// A backup that a cluster was to begin with.
+    /// The backup to restore cannot be used.
     #[error("{}: {reason}", path.display())]
     Backup {
-        /// Which file.
+        /// The path of the backup.
         path: PathBuf,
         /// Why it cannot be used.
         reason: String,
     },
-    /// An address cannot be listened on.
+    /// A listener cannot be bound.
     #[error("cannot listen on {address}: {cause}")]
     Listen {
-        /// Which.
+        /// The listen address.
         address: String,
-        /// Why.
+        /// The underlying error.
         cause: io::Error,
     },
-    /// The caller's input; nothing changed.
+    /// The caller's input is invalid. Nothing changed.
     #[error("{field} `{value}` is not valid: {remedy}")]
     Invalid {
         /// The field of the request.
         field: &'static str,
-        /// Its value, shortened.
+        /// The value, truncated.
         value: String,
-        /// What it should be.
+        /// The expected value.
         remedy: String,
     },
-    /// Nobody knows who calls.
+    /// The caller is not authenticated.
     #[error("{0}")]
     Unauthenticated(String),
-    /// Something named does not exist.
+    /// A named resource does not exist.
     #[error("there is no {what} `{value}`")]
     NotFound {
-        /// What kind of thing.
+        /// The kind of resource.
         what: &'static str,
         /// Its name.
         value: String,
     },
-    /// The state of something forbids it.
+    /// The current state of a resource forbids the operation.
     #[error("{0}")]
     Precondition(String),
-    /// The caller may not do it.
+    /// The caller is not authorized.
     #[error("{0}")]
     Forbidden(String),
-    /// A named limit.
+    /// A limit was exceeded.
     #[error("{name} is limited to {limit}; {remedy}")]
     Limit {
-        /// Which limit.
+        /// The name of the limit.
         name: &'static str,
         /// Its value.
         limit: u64,
-        /// What to do.
+        /// The suggested remedy.
         remedy: &'static str,
     },
-    /// The state machine refused the command, and says why.
+    /// The state machine rejected the command.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The request was carried out before; nothing changed.
+    /// The request was already executed. Nothing changed.
     #[error("this request was carried out before, at revision {}", .0.revision)]
     Repeated(Outcome),
     /// The target of a deletion does not exist, perhaps because an earlier request deleted it.
@@ -145,42 +145,44 @@ pub enum Error {
         /// A revision whose fence covers any earlier deletion.
         revision: Revision,
     },
-    /// The replicated log.
+    /// An error of the replicated log.
     #[error(transparent)]
     Consensus(#[from] revoq_consensus::Error),
-    /// A secret from which no key follows.
+    /// No key can be derived from a shared secret.
     #[error(transparent)]
     Shared(#[from] revoq_proto::Error),
-    /// The stored state.
+    /// The stored state cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// This replica cannot serve now; another can, or it can soon.
+    /// This replica cannot serve now. Retry later or at another replica.
     #[error("{0}")]
     Unavailable(String),
-    /// Joining a cluster did not succeed.
+    /// Joining a cluster failed.
     #[error("joining the cluster: {0}")]
     Join(String),
-    /// Sealed bytes that this cluster's key does not open.
+    /// This cluster's key cannot decrypt the sealed bytes.
     #[error("sealed bytes do not open with this cluster's key-encryption key")]
     Sealed,
-    /// The system gives no randomness.
+    /// The system's random number generator failed.
     #[error("the system's random number generator failed")]
     Randomness,
-    /// Keys or certificates could not be made; never the caller's fault.
+    /// A key or certificate could not be generated. This is never the caller's fault.
     #[error("signing: {0}")]
     Signing(String),
     /// A TLS configuration could not be built.
     #[error("TLS: {0}")]
     Tls(String),
-    /// The gRPC or HTTP transport.
+    /// The gRPC or HTTP transport failed.
     #[error("transport: {0}")]
     Transport(String),
 }
 
 impl Error {
-    /// What `revoq-control` exits with: 2, the configuration is wrong; 3, the disk is full or fails, and the same data can
-    /// be started again when it works; 4, this replica must be replaced, and starting it again does not help; 5, the cluster
-    /// has removed it; 1, else.
+    /// Returns the exit code of `revoq-control`.
+    ///
+    /// 2: the configuration is wrong. 3: the disk is full or failing, and the replica can restart with the
+    /// same data once that is fixed. 4: this replica must be replaced, and a restart does not help. 5: the
+    /// cluster has removed it. 1: any other error.
     pub fn exit_code(&self) -> u8 {
         match self {
             Error::Config { .. }
@@ -196,18 +198,18 @@ impl Error {
         }
     }
 
-    /// The caller's input, its value shortened for the message.
+    /// Creates an [`Error::Invalid`], with the value truncated.
     pub fn invalid(field: &'static str, value: impl fmt::Display, remedy: impl Into<String>) -> Error {
         Error::Invalid { field, value: shortened(&value.to_string()), remedy: remedy.into() }
     }
 
-    /// A file of the data folder.
+    /// Returns a function that converts an I/O error on `path`.
     pub(crate) fn file(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
         let path = path.into();
         move |cause| Error::File { path, cause }
     }
 
-    /// Something stored that does not decode.
+    /// Creates an error for stored data that cannot be decoded.
     pub fn corrupt(what: impl Into<String>, detail: impl fmt::Display) -> Error {
         Error::Corrupt { what: what.into(), detail: detail.to_string() }
     }
@@ -219,7 +221,7 @@ fn is_of_the_disk(error: &io::Error) -> bool {
     broken || matches!(error.kind(), FileTooLarge | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
 }
 
-/// At most 64 characters, without control characters.
+/// Truncates a value to 64 characters and replaces control characters.
 pub(crate) fn shortened(value: &str) -> String {
     let mut short: String = value
         .chars()

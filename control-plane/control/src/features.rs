@@ -1,4 +1,4 @@
-//! Before something new is used for the first time: does every node know it?
+//! Checks that every node supports a feature before its first use.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,15 +13,15 @@ use tonic::Code;
 use crate::error::Error;
 use crate::plane::Plane;
 
-/// How long another replica may take to say what it and its brokers know.
+/// How long another replica may take to report its features and those of its brokers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What each node said that it knows. Those that nobody heard of are missing.
+/// The features that each node reported. Nodes that did not report are absent.
 #[derive(Default)]
 pub(crate) struct Known(BTreeMap<u64, Vec<String>>);
 
 impl Known {
-    /// Features that this program knows and the node does not.
+    /// Returns the features that this binary supports and the node does not.
     pub(crate) fn lacks(&self, node: u64) -> Vec<String> {
         let Some(known) = self.0.get(&node) else { return Vec::new() };
         features::known().into_iter().filter(|name| !known.contains(name)).collect()
@@ -29,7 +29,7 @@ impl Known {
 }
 
 impl Plane {
-    /// Asks every replica, at once, for itself and the brokers that it serves.
+    /// Queries all replicas concurrently for their features and those of the brokers they serve.
     pub(crate) async fn known_features(&self) -> Known {
         let status = self.group.status();
         let others = status.members.iter().filter(|member| member.node != status.node);
@@ -41,13 +41,13 @@ impl Plane {
         known
     }
 
-    /// Of the brokers that this replica serves.
+    /// Returns the features of the brokers that this replica serves.
     fn features_here(&self) -> Known {
         let brokers = self.watchers.all();
         Known(brokers.iter().map(|watcher| (watcher.node.0, watcher.features.clone())).collect())
     }
 
-    /// What another replica answers.
+    /// Builds the response to another replica's query.
     pub(crate) fn features_for_peer(&self) -> v1::PeerFeaturesReply {
         let brokers = self.features_here().0.into_iter();
         v1::PeerFeaturesReply {
@@ -70,7 +70,7 @@ impl Plane {
         }
     }
 
-    /// Whether the state needs this feature already, as far as it is applied here.
+    /// Returns whether the locally applied state already requires this feature.
     pub(crate) fn is_in_use(&self, feature: Feature) -> bool {
         self.features.needed().iter().any(|name| name == feature.name())
     }
@@ -85,7 +85,7 @@ impl Plane {
         })
     }
 
-    /// Refuses what needs a feature that is not in use yet, while a node that matters does not know it.
+    /// Rejects the first use of a feature while a replica or a leased broker node may not support it.
     pub(crate) async fn expect_known(&self, feature: Feature) -> Result<(), Error> {
         if self.is_in_use(feature) {
             return Ok(());
@@ -101,8 +101,8 @@ impl Plane {
         )))
     }
 
-    /// Rejects a query that a running node would misread. Unlike [`Plane::expect_known`], it tolerates nodes that are down,
-    /// because a query leaves nothing in the log for them to apply.
+    /// Rejects a query that a running node would misread. Unlike [`Plane::expect_known`], it tolerates nodes
+    /// that are down, because a query leaves nothing in the log for them to apply.
     pub(crate) async fn expect_understood(&self, feature: Feature) -> Result<(), Error> {
         if self.is_in_use(feature) {
             return Ok(());
@@ -117,7 +117,7 @@ impl Plane {
         )))
     }
 
-    /// The replicas, and the brokers that hold a lease, that do not know a feature or do not answer.
+    /// Returns the replicas and leased brokers that do not support a feature or do not respond.
     async fn behind(&self, feature: Feature) -> Result<Vec<String>, Error> {
         let known = self.known_features().await;
         let knows = |node: u64| {
@@ -127,7 +127,8 @@ impl Plane {
         let leases =
             self.broker_leases().await.map_err(|status| Error::Unavailable(status.message().to_owned()))?;
         let reader = self.stale_read()?;
-        // A cluster that waits for the audit log of a lost one has given no lease yet, though a new leader presumes some.
+        // A restored cluster that awaits its audit replay has granted no lease, although a new leader
+        // presumes that it has.
         let gives_leases = query::restored(&reader)?.is_none();
         let holds_lease = |node: NodeId| {
             let is_fresh = || leases.iter().any(|lease| lease.node == node.0 && lease.status == "fresh");

@@ -1,4 +1,4 @@
-//! Fences from any replica: at the leader, wherever it is, and on to the next one when it moves.
+//! Follows a fence from any replica, at the current leader and across leader changes.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::plane::Plane;
 /// How long a fence waits for a leader before it gives up.
 const LEADERLESS_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Between two attempts; an election takes some hundreds of milliseconds.
+/// The delay between attempts. An election takes a few hundred milliseconds.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// How far a revision has come.
+/// The progress of a fence.
 pub(crate) struct FenceUpdate {
     pub(crate) revision: Revision,
     /// Each known broker node.
@@ -42,15 +42,15 @@ impl FenceUpdate {
     }
 }
 
-/// How far it has come on one broker node.
+/// The progress of a fence on one broker node.
 pub(crate) struct FenceNode {
     pub(crate) node: NodeId,
     pub(crate) name: String,
     pub(crate) state: FenceState,
     pub(crate) sessions_cut: u64,
-    /// From the node's receipt of the event to its last gate shut.
+    /// The time from the node's receipt of the event until it shut its last gate.
     pub(crate) gate: Duration,
-    /// From the leader's commit to its receipt of the acknowledgement.
+    /// The time from the leader's commit until it received the acknowledgement.
     pub(crate) confirmed: Duration,
     /// When lease and grace end, for a node that is waiting or fenced.
     pub(crate) until: Option<Millis>,
@@ -65,9 +65,9 @@ pub(crate) enum FenceState {
     Confirmed,
     /// It serves no clients: its lease and grace period have expired, or its process has exited.
     Fenced,
-    /// Its grace has no end, so that it may serve for ever.
+    /// Its grace period is unlimited, so it may serve indefinitely.
     Unconfirmed,
-    /// What a leader of a later release calls by this number.
+    /// An unknown state, reported by a leader of a later release.
     Other(i32),
 }
 
@@ -80,7 +80,7 @@ struct Following {
     done: bool,
 }
 
-/// The fence of a committed revision. Fails at once where the revision is not committed.
+/// Streams the fence of a revision. Fails immediately if the revision is not committed.
 pub(crate) async fn fence(
     plane: Arc<Plane>,
     Revision(revision): Revision,
@@ -122,14 +122,14 @@ impl Following {
     }
 }
 
-/// Whether another replica, or the same a little later, may answer.
+/// Returns whether a retry, at this or another replica, may succeed.
 fn moves(status: &Status) -> bool {
     let codes =
         [Code::FailedPrecondition, Code::Unavailable, Code::Cancelled, Code::Unknown, Code::DeadlineExceeded];
     codes.contains(&status.code())
 }
 
-/// The fence as it is kept, or at whoever leads now or soon.
+/// Returns the stored fence, or else follows it at the leader, waiting for an election if necessary.
 async fn find(plane: &Plane, revision: u64) -> Result<Updates, Status> {
     if let Some(over) = kept(plane, revision)? {
         return Ok(Box::pin(once(ready(Ok(over)))));

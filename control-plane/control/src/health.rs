@@ -36,8 +36,8 @@ impl Health {
         self.draining.cancel();
     }
 
-    /// Returns why this replica cannot serve administrators. This depends only on the credentials group, so that
-    /// revocation never waits for the message log.
+    /// Returns why this replica cannot serve administrators. This depends only on the credentials group, so
+    /// that revocation never waits for the message log.
     pub(crate) fn unready(&self) -> Option<Cow<'static, str>> {
         if let Some(fault) = self.plane.fault() {
             return Some(Cow::Owned(fault.to_string()));
@@ -45,7 +45,8 @@ impl Health {
         self.not_yet().map(Cow::Borrowed).or_else(|| self.founding().map(Cow::Owned))
     }
 
-    /// Returns why `/readyz` fails. With `ignore_messages`, the replica need not have caught up since its start.
+    /// Returns why `/readyz` fails. With `ignore_messages`, the replica need not have caught up since its
+    /// start.
     pub(crate) fn probe(&self, ignore_messages: bool) -> Option<Cow<'static, str>> {
         let catching_up = || self.catch_up.pending().filter(|_| !ignore_messages).map(Cow::Owned);
         self.unready().or_else(|| self.withheld().map(Cow::Borrowed)).or_else(catching_up)
@@ -98,7 +99,7 @@ impl Health {
             }
             tokio::select! {
                 changed = leadership.changed() => if changed.is_err() { break },
-                // The first state arrives.
+                // Wakes when the initial state arrives.
                 changed = applied.changed(), if !ready => if changed.is_err() { break },
                 () = self.draining.cancelled() => break,
                 _ = self.plane.stopped() => break,

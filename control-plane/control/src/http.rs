@@ -1,4 +1,4 @@
-//! Driver: plain HTTP: health, metrics and root certificates, for those who cannot speak gRPC.
+//! Driver: serves health, metrics and root certificates over plain HTTP, for clients without gRPC.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,10 +30,11 @@ const PEM: (HeaderName, &str) = (header::CONTENT_TYPE, "application/x-pem-file")
 const METRICS: (HeaderName, &str) =
     (header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8");
 
-/// How long a scrape waits for the other replicas. After that, it returns the previous values of their gauges.
+/// How long a scrape waits for the other replicas. After that, it returns the previous values of their
+/// gauges.
 const SURVEY_WAIT: Duration = Duration::from_millis(100);
 
-/// What the handlers need.
+/// The shared state of the handlers.
 #[derive(Clone)]
 pub(crate) struct Pages {
     pub(crate) plane: Arc<Plane>,
@@ -51,7 +52,7 @@ fn router(pages: Pages) -> Router {
         .with_state(pages)
 }
 
-/// Serves until `shutdown`; answers where.
+/// Serves until `shutdown`. Returns the server's task and the bound address.
 pub(crate) async fn serve(
     pages: Pages,
     listen: SocketAddr,
@@ -73,7 +74,8 @@ pub(crate) async fn serve(
     Ok((server, address))
 }
 
-/// Health of a replica that looks for its cluster; `waits_for` says for whom. Serves until `shutdown`.
+/// Serves the health endpoints of a replica that has no cluster yet, until `shutdown`. `waits_for` describes
+/// what it is waiting for.
 pub(crate) async fn serve_waiting(
     listen: SocketAddr,
     waits_for: watch::Receiver<String>,
@@ -152,7 +154,7 @@ async fn metrics(State(pages): State<Pages>) -> impl IntoResponse {
 }
 
 async fn root(State(pages): State<Pages>) -> Response {
-    // Until a majority votes it may become another one.
+    // The root can still change until a majority of the replicas are voters.
     if let Some(reason) = pages.health.founding() {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response();
     }

@@ -1,4 +1,4 @@
-//! Joining a cluster as a new replica, with a one-time token or let in by a member.
+//! Joins a cluster as a new replica, with a one-time token or admitted by a member.
 
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ use crate::error::Error;
 use crate::seal::KeyEncryptionKey;
 use crate::signer::{GeneratedKey, signing};
 
-/// How long the replicas of the cluster are asked before the start fails.
+/// How long to retry the cluster's replicas before startup fails.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// One call.
+/// The timeout of one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause after a call whose outcome is unknown.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A replica that asks to be let in.
+/// A replica that requests to join.
 pub(crate) struct Applicant {
     key: GeneratedKey,
-    /// What it asks with, but for what proves that it may.
+    /// The join request, without its proof of authorization.
     pub(crate) request: v1::JoinRequest,
 }
 
@@ -47,7 +47,7 @@ impl Applicant {
         Ok(Applicant { key, request })
     }
 
-    /// Writes what the cluster has answered into the data folder, which then is complete.
+    /// Writes the cluster's response to the data directory, which completes the directory.
     pub(crate) fn settle(
         &self,
         data: &DataFolder,
@@ -69,7 +69,7 @@ impl Applicant {
     }
 }
 
-/// Exchanges the token for an identity and writes it into the data folder, which then is complete.
+/// Exchanges the token for an identity and writes it to the data directory, which completes the directory.
 pub(crate) async fn join(
     join: &Join,
     data: &DataFolder,
@@ -86,7 +86,7 @@ pub(crate) async fn join(
     applicant.settle(data, response, member)
 }
 
-/// A token is used up before the answer arrives: the start before may have been cut short in between.
+/// Adds a hint that an interrupted earlier start may have consumed the token before the response arrived.
 fn begun_before(error: Error) -> Error {
     match error {
         Error::Join(reason) => Error::Join(format!(
@@ -131,7 +131,7 @@ async fn send(channel: &ControlChannel, request: &v1::JoinRequest) -> Result<v1:
     }
 }
 
-/// A PKCS#10 request, DER.
+/// Creates a DER-encoded PKCS#10 request.
 fn csr(key: &GeneratedKey, name: &str) -> Result<Vec<u8>, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

@@ -1,4 +1,4 @@
-//! Driver: the leader keeps the fences of changes that are effective everywhere, so that anybody can ask years later.
+//! Driver: the leader stores completed fences, so that they can be queried years later.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,21 +17,22 @@ use tracing::debug;
 use crate::error::Error;
 use crate::plane::{ACTOR, Plane};
 
-/// Fences that are over within this time become one command.
+/// Fences that complete within this time are batched into one command.
 const GATHER: Duration = Duration::from_millis(200);
-/// Broker nodes in one command, unless a single fence has more.
+/// The maximum number of broker nodes in one command, unless a single fence has more.
 const NODES_MAX: usize = 2_000;
-/// Changes after which it is noted how far fences are kept, although there was none.
+/// Progress is recorded after this many changes, even if none of them had a fence.
 const EVENTS_MAX: usize = 1_000;
-/// Between two attempts.
+/// The delay between attempts.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Keeps fences while this replica leads, until `stop`.
+/// Stores fences while this replica is the leader, until `stop`.
 pub(crate) async fn keep(plane: Arc<Plane>, stop: CancellationToken) {
     let mut leadership = plane.group.leadership();
     let keeping = async {
         while leadership.wait_for(|now| now.is_leader).await.is_ok() {
-            // Without the feature nobody has been promised anything, and older replicas would not take it.
+            // Without the feature, stored fences are not guaranteed, and older replicas would reject the
+            // command.
             if plane.is_in_use(Feature::Access)
                 && let Err(error) = keep_on(&plane).await
             {
@@ -46,7 +47,7 @@ pub(crate) async fn keep(plane: Arc<Plane>, stop: CancellationToken) {
     }
 }
 
-/// Goes through the changes in their order: a later one is never effective before.
+/// Processes the changes in order, because a later change never takes effect before an earlier one.
 async fn keep_on(plane: &Arc<Plane>) -> Result<(), Error> {
     let after = begin(plane)?;
     let mut events = pin!(plane.events(after));
@@ -62,7 +63,7 @@ async fn keep_on(plane: &Arc<Plane>) -> Result<(), Error> {
             let mut ending = pin!(end(plane, event.revision));
             let fence = match timeout(GATHER, &mut ending).await {
                 Ok(fence) => fence?,
-                // This can take as long as the grace of a node that is down.
+                // This can take as long as the grace period of a node that is down.
                 Err(_) => {
                     passed.keep(plane).await?;
                     ending.await?
@@ -78,7 +79,7 @@ async fn keep_on(plane: &Arc<Plane>) -> Result<(), Error> {
     }
 }
 
-/// Changes that are effective everywhere, or that nobody waits for.
+/// Changes that are effective everywhere, or that have no fence.
 #[derive(Default)]
 struct Passed {
     fences: Vec<KeptFence>,
@@ -102,7 +103,7 @@ impl Passed {
     }
 }
 
-/// Changes that somebody waits for and that are not known to be effective everywhere yet, the newest first.
+/// Returns the changes whose fence is not known to be complete, newest first.
 pub(crate) fn running(plane: &Plane, limit: usize) -> Result<Vec<Event>, Error> {
     let Revision(until) = query::kept_fences(&plane.stale_read()?)?.until;
     let changes = match plane.group.changes(until, 2 * EVENTS_MAX) {
@@ -114,7 +115,7 @@ pub(crate) fn running(plane: &Plane, limit: usize) -> Result<Vec<Event>, Error> 
     awaited.collect::<Result<_, _>>().map_err(|error| Error::corrupt("a change row", error))
 }
 
-/// After which revision to begin. Of older changes than those that are stored nothing more is known.
+/// Returns the revision to resume after. Compacted changes are skipped.
 fn begin(plane: &Plane) -> Result<u64, Error> {
     let Revision(until) = query::kept_fences(&plane.stale_read()?)?.until;
     match plane.group.changes(until, 1) {
@@ -123,7 +124,8 @@ fn begin(plane: &Plane) -> Result<u64, Error> {
     }
 }
 
-/// How it ends. `None`: a node whose grace has no end may serve on, and is asked again whenever somebody wants to know.
+/// Waits for a fence to complete. Returns `None` if a node with an unlimited grace period may still be
+/// serving. Such a fence is not stored, but evaluated again on each query.
 async fn end(plane: &Plane, revision: Revision) -> Result<Option<KeptFence>, Error> {
     let mut updates = pin!(plane.leases.fence(revision.0).await.map_err(unavailable)?);
     while let Some(update) = updates.next().await {
@@ -162,7 +164,7 @@ fn kept_node(node: FenceNode) -> Option<KeptFenceNode> {
     })
 }
 
-/// The fence of a revision as it ended, if it is kept.
+/// Returns the final state of a revision's fence, if it is stored.
 pub(crate) fn kept(plane: &Plane, revision: u64) -> Result<Option<FenceUpdate>, Error> {
     let kept = query::kept_fence(&plane.stale_read()?, Revision(revision))?;
     let nodes = |fence: KeptFence| fence.nodes.into_iter().map(told_node).collect();

@@ -6,7 +6,7 @@
 //!                                 └─▶ Raft, Peer: replica to replica
 //! ```
 //!
-//! [`Replica`] puts it together. What signs (`signer`) never faces devices.
+//! [`Replica`] is the composition root. The `signer` module is never exposed to devices.
 
 mod access;
 mod api;

@@ -1,4 +1,4 @@
-//! Driver: accepts connections and shakes hands, off the accept path.
+//! Driver: accepts connections and performs TLS handshakes off the accept path.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,13 +24,13 @@ use crate::counts::Limit;
 use crate::metrics::{Handshake, Metrics};
 use crate::tls::PeerCertificate;
 
-/// Connections that have shaken hands and wait for the server to take them.
+/// The maximum number of established connections queued for the server.
 const READY_MAX: usize = 64;
-/// After a failed accept, such as for want of file descriptors.
+/// The pause after a failed accept, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A peer that acknowledges nothing for so long is gone. Whoever pings finds that out earlier; others could take part in a stream
-/// for a quarter of an hour after their end.
+/// The TCP user timeout. Keepalive pings detect a dead peer sooner. Without either, its streams could stay
+/// open for 15 minutes.
 const UNACKNOWLEDGED_MS_MAX: u32 = 20_000;
 
 /// The listener of a replica.
@@ -38,17 +38,17 @@ pub(crate) struct Listener {
     pub(crate) tcp: TcpListener,
     pub(crate) tls: TlsAcceptor,
     pub(crate) handshake_timeout: Duration,
-    /// Connections open at a time; more wait in the kernel's queue.
+    /// The maximum number of open connections. More wait in the kernel's backlog.
     pub(crate) connections_max: usize,
-    /// Handshakes in flight; more are dropped.
+    /// The maximum number of concurrent handshakes. More are dropped.
     pub(crate) handshakes_max: usize,
-    /// Breaks the connections that are still open.
+    /// Aborts the connections that are still open.
     pub(crate) cut: CancellationToken,
     pub(crate) metrics: Arc<Metrics>,
 }
 
 impl Listener {
-    /// With the limits of the configuration.
+    /// Creates a listener with the configured limits.
     pub(crate) fn new(
         config: &Config,
         (tcp, tls): (TcpListener, TlsAcceptor),
@@ -60,7 +60,7 @@ impl Listener {
         Listener { tcp, tls, handshake_timeout, connections_max, handshakes_max, cut, metrics }
     }
 
-    /// Connections, until `shutdown`.
+    /// Returns a stream of established connections, which ends at `shutdown`.
     pub(crate) fn incoming(self, shutdown: CancellationToken) -> ReceiverStream<io::Result<Connection>> {
         let (sender, receiver) = mpsc::channel(READY_MAX);
         tokio::spawn(async move {
@@ -111,15 +111,15 @@ impl Listener {
         ready: mpsc::Sender<io::Result<Connection>>,
     ) -> impl Future<Output = ()> + Send + 'static {
         let (tls, limit, metrics) = (self.tls.clone(), self.handshake_timeout, Arc::clone(&self.metrics));
-        // One of its own: each read of each connection looks at it, and they would wait for each other.
+        // Every read polls the token, so connections that shared one would contend for it.
         let cut = self.cut.child_token();
         async move {
-            // Only hints to the kernel: a socket that takes none is merely slower, or held for longer.
+            // Both options are best effort. Without them, a socket is only slower or stays open longer.
             let _ = stream.set_nodelay(true);
             let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX);
             let outcome = match timeout(limit, tls.accept(stream)).await {
                 Ok(Ok(stream)) => {
-                    // Fails only at shutdown, when nobody takes connections any more.
+                    // Fails only at shutdown, when the server no longer accepts connections.
                     let _ = ready.send(Ok(Connection::new(stream, peer, permit, cut))).await;
                     Handshake::Done
                 }
@@ -134,7 +134,7 @@ impl Listener {
     }
 }
 
-/// Who is at the other end; in the extensions of each of its requests.
+/// The identity of the peer, stored in the extensions of each of its requests.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerInfo {
     pub(crate) certificate: Option<Arc<PeerCertificate>>,
@@ -177,7 +177,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // A server waits for its open streams, and those of this API may never end by themselves.
+        // The server waits for open streams at shutdown, and the streams of this API may never end.
         if self.cut.as_mut().poll(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

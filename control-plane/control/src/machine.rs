@@ -1,4 +1,4 @@
-//! The replicated machine: commands of the domain in, rows and events out.
+//! The credential state machine: applies commands, and produces rows and events.
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,14 +22,14 @@ use crate::seal::Seal;
 use crate::tickets::open_ticket_keys;
 use crate::watch::{EVENT_BYTES_MAX, Feed, FeedEvent};
 
-/// Ends the actor of a removal for which a broker node presented an exit proof. Node names contain no spaces. Replicas of
-/// release 0.2.0 treat such a removal as if the node had left by itself.
+/// Ends the actor of a removal for which a broker node presented an exit proof. Node names contain no spaces.
+/// Replicas of release 0.2.0 treat such a removal as if the node had left by itself.
 pub(crate) const AS_SUCCESSOR: &str = " (successor)";
 
-/// What the proposer of a command is answered, in the log's encoding.
+/// The response to the proposer of a command.
 pub(crate) type Response = Result<Outcome, Refusal>;
 
-/// A change of a setting that the keepers of leases have yet to see.
+/// A setting change that the lease keeper has not processed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SettingChange {
     pub(crate) revision: u64,
@@ -37,17 +37,17 @@ pub(crate) struct SettingChange {
     pub(crate) value: String,
 }
 
-/// What in the state changed since its readers last looked. It is marked before anybody who watches is woken.
+/// Records which parts of the state have changed. Updated before any watcher is woken.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
-    /// The revision at which rows of nodes last changed, or the group of messages was asked for or founded.
+    /// The last revision that changed the node rows, or that requested or bootstrapped the message log.
     nodes: watch::Sender<u64>,
-    /// When ticket keys were last replaced, in ms of the wall clock.
+    /// When the ticket keys were last rotated, in wall-clock milliseconds.
     ticket_keys: AtomicU64,
-    /// How often the state was replaced as a whole.
+    /// How often the whole state was replaced by a snapshot.
     restored: AtomicU64,
     settings: Mutex<VecDeque<SettingChange>>,
-    /// Broker nodes that have gone by themselves: each has shut every gate before.
+    /// Broker nodes that removed themselves. Each had already shut all its gates.
     gone: Mutex<Vec<u64>>,
     /// Broker nodes that were removed with an exit proof, each with the revision of its removal.
     exited: Mutex<Vec<(u64, u64)>>,
@@ -58,7 +58,7 @@ impl Marks {
         *self.nodes.borrow()
     }
 
-    /// As `nodes`, as it moves.
+    /// Subscribes to the value that `nodes` returns.
     pub(crate) fn watch_nodes(&self) -> watch::Receiver<u64> {
         self.nodes.subscribe()
     }
@@ -71,22 +71,23 @@ impl Marks {
         self.restored.load(Ordering::SeqCst)
     }
 
-    /// The changes of settings since the last call, in order.
+    /// Returns the setting changes since the last call, in order.
     pub(crate) fn take_settings(&self) -> VecDeque<SettingChange> {
         std::mem::take(&mut *self.settings.lock())
     }
 
-    /// The broker nodes that have gone by themselves since the last call.
+    /// Returns the broker nodes that removed themselves since the last call.
     pub(crate) fn take_gone(&self) -> Vec<u64> {
         std::mem::take(&mut *self.gone.lock())
     }
 
-    /// Returns the broker nodes that were removed with an exit proof since the last call, and at which revisions.
+    /// Returns the broker nodes that were removed with an exit proof since the last call, and at which
+    /// revisions.
     pub(crate) fn take_exited(&self) -> Vec<(u64, u64)> {
         std::mem::take(&mut *self.exited.lock())
     }
 
-    /// Notes what an event changed.
+    /// Records the changes of an event.
     pub(crate) fn note(&self, event: &Event) {
         for change in &event.changes {
             match change {
@@ -108,7 +109,7 @@ impl Marks {
     }
 }
 
-/// The machine of the group "credentials". What it applies it publishes to its [`Feed`].
+/// The state machine of the credentials group. It publishes applied events to its [`Feed`].
 pub(crate) struct Credentials {
     feed: Arc<Feed>,
     marks: Arc<Marks>,
@@ -117,7 +118,8 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// A machine that publishes to `feed`; `seal` opens ticket keys for brokers. It keeps what `features` are needed.
+    /// Creates a state machine that publishes to `feed` and records the required features in `features`.
+    /// `seal` decrypts ticket keys for brokers.
     pub(crate) fn new(feed: Arc<Feed>, seal: Arc<dyn Seal>, features: Arc<Features>) -> Credentials {
         Credentials { feed, marks: Arc::default(), seal, features }
     }
@@ -126,7 +128,8 @@ impl Credentials {
         Arc::clone(&self.marks)
     }
 
-    /// Before the state that holds it is written: what comes too early only keeps out who would be kept out anyway.
+    /// Marks a feature as required before the state that uses it is written. Doing so early only rejects
+    /// nodes that would be rejected anyway.
     fn put_in_use(&self, feature: Feature) {
         let mut needed = self.features.needed().to_vec();
         if !needed.iter().any(|name| name == feature.name()) {
@@ -136,7 +139,7 @@ impl Credentials {
         }
     }
 
-    /// The event in the form in which it goes to brokers, made once.
+    /// Encodes an event once for all brokers.
     pub(crate) fn feed_event(&self, event: Event, nodes: bool, applied: Moment) -> FeedEvent {
         let mut open = |sealed: &SealedTicketKeys| self.open(sealed);
         let wire = event_for_broker(&event, &mut open);
@@ -145,7 +148,7 @@ impl Credentials {
         FeedEvent { revision: event.revision.0, event: Arc::new(event), wire, applied, nodes }
     }
 
-    /// Ticket keys as brokers get them; none if this replica's key does not open them.
+    /// Decrypts ticket keys for brokers. Returns `None` if this replica's key cannot decrypt them.
     pub(crate) fn open(&self, sealed: &SealedTicketKeys) -> Option<revoq_proto::v1::TicketKeys> {
         let opened = open_ticket_keys(self.seal.as_ref(), sealed);
         opened.inspect_err(|error| warn!(%error, "ticket keys are kept from the brokers")).ok()
@@ -202,7 +205,7 @@ impl Machine for Credentials {
     }
 }
 
-/// Every replica answers the same to bytes that are no command, and changes nothing.
+/// Rejects an undecodable command. Every replica responds identically and changes nothing.
 fn undecodable(error: &minicbor::decode::Error) -> Applied<Arc<FeedEvent>> {
     let refusal = Refusal::Invalid {
         field: "command".to_owned(),

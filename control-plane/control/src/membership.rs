@@ -1,8 +1,9 @@
 //! Driver: keeps the membership of a Raft group equal to the cluster's replicas.
 //!
-//! A joining replica gets its row first, then becomes a learner, and then a voter. A replica that a resize drops leaves
-//! the membership first, and a replica that is removed or replaced loses its row first. The group's leader takes the
-//! remaining steps, so they complete even if the replica that handled the request fails.
+//! A joining replica gets its row first, then becomes a learner, and then a voter. A replica that a resize
+//! drops leaves the membership first, and a replica that is removed or replaced loses its row first. The
+//! group's leader takes the remaining steps, so they complete even if the replica that handled the request
+//! fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::plane::{ACTOR, Plane};
 /// The delay between checks. Each reads every node row, and a thousand broker nodes may join at once.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs until `stop`; `nodes` moves with the rows of nodes.
+/// Runs until `stop`. `nodes` changes with the node rows.
 pub(crate) async fn keep<M: Machine>(
     plane: Arc<Plane>,
     group: Group<M>,
@@ -59,18 +60,18 @@ pub(crate) async fn keep<M: Machine>(
     }
 }
 
-/// The replicas that the cluster is to have.
+/// The desired membership.
 struct Wanted {
-    /// By number: those that have joined.
+    /// The addresses of the replicas that have joined and should stay, by node number.
     addresses: BTreeMap<u64, String>,
-    /// Those that have joined, and are to go.
+    /// The replicas that have joined and should be removed.
     unwanted: Vec<NodeId>,
-    /// How many there are to be; 0: nobody has said so.
+    /// The desired number of replicas, or 0 if it is not set.
     seats: usize,
 }
 
 impl Wanted {
-    /// Linearizable: a row that was committed before its membership is in it.
+    /// The read is linearizable, so it includes every row that was committed before its membership change.
     async fn read(plane: &Plane) -> Result<Wanted, Error> {
         let reader = plane.read().await?;
         let seats = query::seats(&reader)?;
@@ -83,8 +84,8 @@ impl Wanted {
     }
 }
 
-/// Makes at most one membership change, and returns whether there was nothing to do. `tried` is the replica that was
-/// last considered for promotion. The others go first, in case it is unreachable.
+/// Makes at most one membership change, and returns whether there was nothing to do. `tried` is the replica
+/// that was last considered for promotion. The others go first, in case it is unreachable.
 async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) -> Result<bool, Error> {
     group.finish_membership_change().await?;
     let Wanted { addresses, unwanted, seats } = Wanted::read(plane).await?;
@@ -121,7 +122,8 @@ async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) ->
         .filter(|(node, _)| !is_voter(**node))
         .map(|(node, address)| (*node, address.as_str()))
         .collect();
-    // Two voters tolerate no failure, so a single voter gets two others at once, unless the cluster already depends on two.
+    // Two voters tolerate no failure, so a single voter gets two others at once, unless the cluster already
+    // depends on two.
     let depends_on_two = plane.data.is_gathering() || voters(&plane.group.status().members) >= 2;
     let together = if is_alone && seats > 2 && !depends_on_two { 2 } else { 1 };
     if waiting.len() < together {

@@ -1,10 +1,10 @@
-//! Driver: keeps the addresses in the rows of broker nodes true, by which they find each other.
+//! Driver: keeps the mesh addresses in the rows of broker nodes up to date.
 //!
-//! A broker says on its watch stream where the others reach it, and the leader hears that with each renewal of its lease.
-//! It writes into the row what differs from it, and takes the address of a node that is gone out again.
+//! A broker reports its mesh address on its watch stream, and the leader receives it with each lease renewal.
+//! The leader updates rows that differ, and clears the address of a node that is gone.
 //!
-//! The first address puts [`Feature::Mesh`] in use. While a node does not know that, nothing is written, and the leader
-//! tries again at its next look.
+//! The first address puts [`Feature::Mesh`] in use. While a node does not support that feature, nothing is
+//! written, and the leader retries at its next check.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use tracing::debug;
 use crate::error::Error;
 use crate::plane::{ACTOR, Plane};
 
-/// Between two looks, if no broker has moved.
+/// The delay between checks while no address changes.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Between two looks at least: each reads every row, and a thousand brokers may start at once.
+/// The minimum delay between checks. Each reads every node row, and a thousand brokers may start at once.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Addresses that are proposed at the same time: they share entries of the disk's log.
+/// The number of concurrent proposals, which share writes to the log on disk.
 const AT_ONCE: usize = 16;
 
 /// Runs until `stop`.
@@ -65,7 +65,7 @@ async fn adjust(plane: &Plane) -> Result<(), Error> {
     Ok(())
 }
 
-/// What is to be written; nothing where this replica does not lead.
+/// Returns the pending address updates. There are none unless this replica is the leader.
 fn due(plane: &Plane) -> Result<Vec<Operation>, Error> {
     let addresses = plane.leases.addresses();
     let mut addresses = addresses.map_err(|status| Error::Unavailable(status.message().to_owned()))?;

@@ -1,4 +1,4 @@
-//! What a replica counts, for Prometheus.
+//! The Prometheus metrics of a replica.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -20,7 +20,7 @@ use crate::survey::{GroupSurvey, Survey};
 pub(crate) enum Handshake {
     Done,
     Failed,
-    /// Took longer than its limit.
+    /// Timed out.
     Late,
     /// Too many were in flight.
     Dropped,
@@ -56,7 +56,7 @@ pub(crate) struct Metrics {
     pub(crate) survey: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Read from the group when they are asked for.
+/// Gauges that are read from the Raft groups at each scrape.
 #[derive(Default)]
 pub(crate) struct Gauges {
     pub(crate) leader: Gauge<i64, AtomicI64>,
@@ -161,7 +161,7 @@ impl Metrics {
         self.handshakes.get_or_create(&Outcome { outcome }).inc();
     }
 
-    /// `path` is one of the table of roles, so that a caller cannot make rows.
+    /// Counts a call. `path` must come from the role table, so that callers cannot create time series.
     pub(crate) fn call(&self, path: &str) {
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
         let labels = Method { service: service.to_owned(), method: method.to_owned() };
@@ -172,7 +172,7 @@ impl Metrics {
         self.refusals.get_or_create(&Code { code }).inc();
     }
 
-    /// The text format of Prometheus.
+    /// Encodes the metrics in the Prometheus text format.
     pub(crate) fn text(&self) -> String {
         let mut text = String::new();
         // Writing into a String does not fail.

@@ -1,4 +1,4 @@
-//! The control plane's inner side: the replicated group, the watch, the leases.
+//! The core of a replica: the Raft groups, the watch streams and the leases.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,25 +40,25 @@ use crate::tickets::fresh_ticket_keys;
 use crate::topics::Taps;
 use crate::watch::{self, Feed, Links, Usage, Watchers};
 
-/// The version of the commands that this program writes.
+/// The version of the commands that this binary writes.
 const COMMAND_VERSION: u16 = 1;
 
-/// In the name of whom the control plane itself acts.
+/// The actor of commands that the control plane issues itself.
 pub(crate) const ACTOR: &str = "control-plane";
 
-/// Reports of use become one command in this time.
+/// Usage reports within this interval are batched into one command.
 const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the leader may take to tell about the brokers.
+/// How long the leader may take to report the status of the brokers.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two looks at whether an election has been heard of.
+/// How often to check whether the lease keeper has noticed an election.
 const ELECTION_PAUSE: Duration = Duration::from_millis(5);
 
-/// What a plane stands on.
+/// The dependencies of a [`Plane`].
 pub(crate) struct Basis {
-    /// Of the group "credentials".
+    /// The configuration of the credentials group.
     pub(crate) config: Config,
-    /// Of the same.
+    /// The store of the credentials group.
     pub(crate) store: Store,
     pub(crate) data: DataFolder,
     pub(crate) dial: MutualTls,
@@ -71,9 +71,9 @@ pub(crate) struct Basis {
 
 /// The replicated groups of a replica, its watch streams and its part in the leases.
 pub(crate) struct Plane {
-    /// The group "credentials".
+    /// The credentials group.
     pub(crate) group: Group<Credentials>,
-    /// The group "messages", where the cluster has it.
+    /// The message log, if the cluster uses it.
     pub(crate) messages: Arc<Messages>,
     /// The shares of the memory limit.
     pub(crate) memory: MemoryBudget,
@@ -89,12 +89,12 @@ pub(crate) struct Plane {
     pub(crate) seal: Arc<dyn Seal>,
     /// Cluster time.
     pub(crate) clock: ClusterClock,
-    /// What this program knows, and what the state needs.
+    /// The features that this binary supports, and those that the state requires.
     pub(crate) features: Arc<Features>,
     pub(crate) data: DataFolder,
-    /// The cluster has removed this replica.
+    /// Cancelled when the cluster has removed this replica.
     pub(crate) removed: CancellationToken,
-    /// It is to start again.
+    /// Cancelled when this replica must restart for a forced recovery.
     pub(crate) ended: CancellationToken,
     links: Arc<Links>,
     stop: CancellationToken,
@@ -102,8 +102,8 @@ pub(crate) struct Plane {
 }
 
 impl Plane {
-    /// Starts the group and everything that stands on it. A replica with an empty store waits until it is made
-    /// the first of a cluster or added to one.
+    /// Starts the credentials group and everything that depends on it. A replica with an empty store waits
+    /// until it bootstraps a cluster or is added to one.
     pub(crate) async fn start(basis: Basis) -> Result<Arc<Plane>, Error> {
         let Basis { config, store, data, dial, seal, clock, counts, feed, memory } = basis;
         let feed = Arc::new(feed);
@@ -158,7 +158,7 @@ impl Plane {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
         });
-        // Reads every stored change once, before anybody waits for it.
+        // Reads all stored changes now, so that no request has to wait for that.
         let keeper = Arc::clone(&plane.leases);
         spawn_blocking(move || keeper.refresh())
             .await
@@ -192,13 +192,13 @@ impl Plane {
         self.tasks.spawn(Arc::clone(self).record_usage());
     }
 
-    /// Why a group has stopped by itself, and with it this replica.
+    /// Returns the fault that stopped a group, and with it this replica.
     pub(crate) fn fault(&self) -> Option<revoq_consensus::Error> {
         self.group.fault().or_else(|| self.messages.fault())
     }
 
-    /// Returns whether a replica is known to be a member of no group. Only the message log's leader can know that, because
-    /// any other replica may be far behind in that log.
+    /// Returns whether a replica is known to be a member of no group. Only the message log's leader can know
+    /// that, because any other replica may be far behind in that log.
     pub(crate) fn has_left_every_group(&self, node: u64) -> bool {
         let has_left =
             |status: revoq_consensus::Status| status.members.iter().all(|member| member.node != node);
@@ -219,12 +219,12 @@ impl Plane {
         }
     }
 
-    /// This replica is not to belong to the cluster any more: broker nodes go elsewhere while it can still tell them.
+    /// Redirects the broker nodes of a replica that is leaving the cluster, while it can still reach them.
     pub(crate) fn leave(&self) {
         self.watchers.close(&Status::unavailable("this replica leaves the cluster; another one serves"));
     }
 
-    /// Ends the watch streams when a group has stopped by itself, so that the brokers go elsewhere at once.
+    /// Closes the watch streams when a group fails, so that the brokers fail over immediately.
     async fn send_away(self: Arc<Self>) {
         tokio::select! {
             _ = self.stopped() => self.watchers.close(&Status::unavailable(STOPPED)),
@@ -232,7 +232,7 @@ impl Plane {
         }
     }
 
-    /// Ends the watch streams, the drivers and the groups; where this replica leads, another takes over first.
+    /// Stops the watch streams, the drivers and the groups. A leader transfers its leadership first.
     pub(crate) async fn shutdown(&self) {
         self.watchers.close(&Status::unavailable("this replica is shutting down; another one serves"));
         tokio::join!(self.group.shutdown(), self.messages.shutdown());
@@ -251,8 +251,8 @@ impl Plane {
         self.propose_once(actor, operation, None).await.map(|(_, done)| done)
     }
 
-    /// Proposes the command of a request that may come again, and answers at which revision it was applied. That of the outcome
-    /// is another one where the request was carried out before.
+    /// Proposes the command of a request that may be retried, and returns the revision at which it was
+    /// applied. The outcome has a different revision if the request was already executed.
     pub(crate) async fn propose_once(
         &self,
         actor: &str,
@@ -269,7 +269,7 @@ impl Plane {
         Ok((Revision(proposed.index), decode_response(&proposed.response)?))
     }
 
-    /// The state, at least as new as everything that was answered before this call.
+    /// Returns a linearizable view of the state, which includes every change acknowledged before this call.
     pub(crate) async fn read(&self) -> Result<StateReader, Error> {
         self.group.read_barrier().await?;
         // Callers compare the state with the time.
@@ -277,13 +277,13 @@ impl Plane {
         self.stale_read()
     }
 
-    /// The state as this replica has it. One that has stopped by itself gives none: it may be wrong.
+    /// Returns this replica's local state. Fails after a fault, because the state may be wrong.
     pub(crate) fn stale_read(&self) -> Result<StateReader, Error> {
         self.group.fault().map_or(Ok(()), Err)?;
         Ok(self.group.reader()?)
     }
 
-    /// The watch stream of a broker node.
+    /// Serves the watch stream of a broker node.
     pub(crate) fn watch(
         self: Arc<Self>,
         node: NodeId,
@@ -296,7 +296,7 @@ impl Plane {
         watch::outbound(links, opening, gone.drop_guard())
     }
 
-    /// The fence of a committed revision. It goes on at the next leader when the leadership moves.
+    /// Streams the fence of a committed revision, across leader changes.
     pub(crate) async fn fence(
         self: &Arc<Self>,
         revision: Revision,
@@ -304,33 +304,33 @@ impl Plane {
         fences::fence(Arc::clone(self), revision).await
     }
 
-    /// The events after a revision, for ever. Ends with `OUT_OF_RANGE` where they are compacted.
+    /// Streams the events after a revision indefinitely. Ends with `OUT_OF_RANGE` if they are compacted.
     pub(crate) fn events(&self, after: u64) -> impl Stream<Item = Result<Arc<Event>, Status>> + use<> {
         watch::events(Arc::clone(&self.feed), Arc::clone(&self.links.stored), after)
     }
 
-    /// What the watch and the limits count.
+    /// Returns the counters for the watch streams and the limits.
     pub(crate) fn counts(&self) -> &Counts {
         &self.links.counts
     }
 
-    /// Reports of use that the brokers sent.
+    /// Returns the usage reports from brokers.
     pub(crate) fn usage(&self) -> &Usage {
         &self.links.usage
     }
 
-    /// Taps that this replica has ordered.
+    /// Returns the taps that this replica has opened.
     pub(crate) fn taps(&self) -> &Arc<Taps> {
         &self.links.taps
     }
 
-    /// Does this beside the rest, until this replica ends.
+    /// Spawns a background task that is cancelled when this replica stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.stop.clone();
         self.tasks.spawn(async move { _ = stop.run_until_cancelled(work).await });
     }
 
-    /// Every broker node: its row, and what the leader makes of its lease where it can be asked.
+    /// Returns the row of every broker node, with its lease status if the leader is reachable.
     pub(crate) async fn broker_status(&self) -> Vec<NodeStatus> {
         let leases = self.broker_leases().await.unwrap_or_else(|status| {
             debug!(reason = status.message(), "the leader does not tell about the brokers");
@@ -363,7 +363,7 @@ impl Plane {
     pub(crate) async fn broker_leases(&self) -> Result<Vec<v1::BrokerLease>, Status> {
         let leadership = self.group.leadership().borrow().clone();
         if leadership.is_leader {
-            // Whoever keeps the leases hears of an election a moment later.
+            // The lease keeper learns of an election slightly later.
             let told = async {
                 while self.leases.status().is_err() && self.group.leadership().borrow().is_leader {
                     sleep(ELECTION_PAUSE).await;
@@ -378,7 +378,7 @@ impl Plane {
         Ok(reply.map_err(|_| Status::deadline_exceeded("the leader does not answer"))??.into_inner().brokers)
     }
 
-    /// Carries out what is due at the leader.
+    /// Performs the leader's periodic tasks that are due.
     async fn act(self: Arc<Self>, due: Due) {
         if due.ticket_keys
             && let Err(error) = self.rotate_ticket_keys().await
@@ -412,7 +412,7 @@ impl Plane {
                 () = self.stop.cancelled() => return,
             }
             let Some(operation) = self.usage().command() else { continue };
-            // What is lost comes again with the next use.
+            // A lost report is repeated at the next use.
             match self.propose(ACTOR, operation).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(refusal)) => warn!(%refusal, "a report of use is refused"),
@@ -422,27 +422,27 @@ impl Plane {
     }
 }
 
-/// How a node stands.
+/// The status of a node.
 pub(crate) struct NodeStatus {
-    /// What is stored of it.
+    /// The stored row.
     pub(crate) row: Node,
-    /// Replicas: leader, follower, learner, unreachable. Broker nodes: fresh, stale, fenced, gone, and unknown where the leader
-    /// does not tell.
+    /// For replicas: leader, follower, learner or unreachable. For broker nodes: fresh, stale, fenced or
+    /// gone, or unknown if the leader does not report it.
     pub(crate) status: String,
     pub(crate) revision: Revision,
     pub(crate) sessions: u64,
-    /// Until when the leader counts the lease of a broker node.
+    /// When the lease of a broker node expires, according to the leader.
     pub(crate) lease_until: Option<Millis>,
-    /// Features that the answering replica knows and the node does not.
+    /// Features that the responding replica supports and the node does not.
     pub(crate) lacks: Vec<String>,
     /// Other broker nodes that a broker node has no link to.
     pub(crate) no_link_to: Vec<NodeId>,
-    /// Since when a broker node is drained.
+    /// When a broker node was drained.
     pub(crate) drained: Option<Millis>,
 }
 
 impl NodeStatus {
-    /// With nothing but this.
+    /// Creates a status with all other fields empty.
     pub(crate) fn new(row: &Node, status: &str) -> NodeStatus {
         NodeStatus {
             row: row.clone(),

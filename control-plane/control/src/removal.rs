@@ -1,4 +1,4 @@
-//! Driver: notices that this replica was removed from its cluster, also if that happened while it did not run.
+//! Driver: detects that this replica was removed from its cluster, even if it was down at the time.
 
 use std::time::Duration;
 
@@ -12,15 +12,17 @@ use crate::access::UNKNOWN;
 use crate::error::Error;
 use crate::plane::Plane;
 
-/// Between two questions whether the others know this replica, ...
+/// The interval between checks that the other replicas still know this one.
 const PAUSE: Duration = Duration::from_secs(5);
-/// ... and once there is a reason to ask.
+/// The corresponding interval once a removal is suspected.
 const PAUSE_IN_DOUBT: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// So often the others have to refuse it in succession. Until then they may need its vote to do without it.
+/// The number of consecutive rejections that confirm a removal. Until then, the other replicas may need this
+/// one's vote to complete the membership change.
 const REFUSALS: u32 = 4;
 
-/// Returns once this replica was removed, and that is noted in its data folder. `nodes` moves with the rows of nodes.
+/// Returns once this replica was removed, after recording that in its data directory. `nodes` changes with
+/// the node rows.
 pub(crate) async fn notice(plane: &Plane, mut nodes: watch::Receiver<u64>) {
     let mut refusals = 0;
     while refusals < REFUSALS {
@@ -41,7 +43,8 @@ pub(crate) async fn notice(plane: &Plane, mut nodes: watch::Receiver<u64>) {
     }
 }
 
-/// Whether the state says that the cluster is not to have this replica. Before it has heard that it joined, it has no row either.
+/// Returns whether the state excludes this replica. A missing row counts only once the replica has applied
+/// its own join.
 fn is_leaving(plane: &Plane) -> Result<bool, Error> {
     let (reader, node) = (plane.stale_read()?, NodeId(plane.group.status().node));
     let Some(row) = query::node(&reader, node)? else { return Ok(query::counts(&reader)?.last_node >= node) };
@@ -49,8 +52,8 @@ fn is_leaving(plane: &Plane) -> Result<bool, Error> {
     Ok(!seats.is_empty() && seats.iter().all(|seat| seat.name != row.name))
 }
 
-/// Another replica refuses it, although that one knows of all that happened since this one joined. Replicas that were removed together
-/// still know each other.
+/// Returns whether another replica rejects this one, although it has applied this one's join. One rejection
+/// suffices, because replicas that were removed together still know each other.
 async fn is_unknown(plane: &Plane) -> bool {
     let status = plane.group.status();
     for member in status.members.iter().filter(|member| member.node != status.node) {

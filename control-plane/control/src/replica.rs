@@ -43,12 +43,12 @@ use crate::tls;
 use crate::watch::{Feed, RING_BYTES_MAX};
 use crate::web::Web;
 
-/// The group of the credentials among the groups of a process.
+/// The ID of the credentials group among the Raft groups of a process.
 pub(crate) const GROUP: u32 = 0;
-/// How long a start waits for the state of a cluster that was just joined.
+/// How long startup waits for the state of a newly joined cluster.
 const CATCH_UP: Duration = Duration::from_secs(30);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
-/// How long a stop waits for the last call to let go of the state.
+/// How long shutdown waits for the last call to release the store.
 const RELEASE: Duration = Duration::from_secs(5);
 
 /// A running replica. Stop it with [`Replica::shutdown`].
@@ -63,25 +63,27 @@ pub struct Replica {
     health: Arc<Health>,
     store: Store,
     shutdown: CancellationToken,
-    /// Ends calls that have not ended by themselves.
+    /// Aborts the calls that are still running.
     cut: CancellationToken,
     servers: Vec<JoinHandle<()>>,
 }
 
-/// What the first steps of a start come to.
+/// The result of the first steps of startup.
 struct Begun {
     member: Member,
-    /// The first command of a cluster that is being founded.
+    /// The first command of a cluster that is being bootstrapped.
     initialize: Option<Operation>,
-    /// Joined just now: there is no state yet.
+    /// The replica has just joined, and has no state yet.
     joined: bool,
-    /// The cluster begins with a backup.
+    /// The cluster is being restored from a backup.
     is_restored: bool,
 }
 
 impl Replica {
-    /// Starts from the data folder. An empty one makes a new cluster, or joins one where the configuration says so;
-    /// that has happened when this returns. A replica of an existing cluster may find its leader later.
+    /// Starts a replica from its data directory.
+    ///
+    /// If the directory is empty, this bootstraps a cluster or joins the configured one before it returns. A
+    /// replica of an existing cluster may find its leader later.
     pub async fn start(config: Config) -> Result<Replica, Error> {
         config.check()?;
         let open_files_max = revoq_proto::open_files::raise_limit();
@@ -211,7 +213,7 @@ impl Replica {
         })
     }
 
-    /// Makes the cluster: from here on it exists.
+    /// Bootstraps the cluster.
     async fn found(&self, member: &Member, initialize: Operation, config: &Config) -> Result<(), Error> {
         self.plane.group.bootstrap(&member.address).await?;
         self.lead().await?;
@@ -234,7 +236,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Until this replica leads, which is alone.
+    /// Waits until this replica, the only member, is elected.
     async fn lead(&self) -> Result<(), Error> {
         let mut leadership = self.plane.group.leadership();
         let elected = leadership.wait_for(|now| now.is_leader);
@@ -244,7 +246,7 @@ impl Replica {
         }
     }
 
-    /// The other replicas are lost. Should one come back, it is refused, and joins anew.
+    /// Removes the lost replicas. One that returns is rejected and must rejoin.
     async fn forget_others(&self) -> Result<(), Error> {
         self.lead().await?;
         let own = self.plane.group.status().node;
@@ -260,7 +262,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The others bring this replica up to date; what does not come in time comes later.
+    /// Waits for the other replicas to send the state. After a timeout, it arrives in the background.
     async fn catch_up(&self) {
         let arrived = async {
             loop {
@@ -279,42 +281,44 @@ impl Replica {
         }
     }
 
-    /// Where it listens for gRPC.
+    /// Returns the address of the gRPC listener.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Where it listens for HTTP.
+    /// Returns the address of the HTTP listener.
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.http_address
     }
 
-    /// Where it serves the REST API.
+    /// Returns the address of the REST API.
     pub fn web_address(&self) -> Option<SocketAddr> {
         self.web_address
     }
 
-    /// The clocks of its machine.
+    /// Returns the local clocks.
     pub fn clock(&self) -> &Clock {
         self.plane.clock.local()
     }
 
-    /// The first administrator's bundle; the file is there on the replica that founded the cluster.
+    /// Returns the path of the first administrator's bundle, which exists only on the replica that
+    /// bootstrapped the cluster.
     pub fn administrator_bundle_path(&self) -> PathBuf {
         self.data.administrator()
     }
 
-    /// Whether it serves: it has the cluster's state, and a leader is known.
+    /// Returns whether the replica is serving: it has the cluster's state, and a leader is known.
     pub fn is_ready(&self) -> bool {
         self.health.unready().is_none()
     }
 
-    /// Whether the cluster was restored from a backup, and accepts no device until `revoqctl audit replay` finishes.
+    /// Whether the cluster was restored from a backup, and accepts no device until `revoqctl audit replay`
+    /// finishes.
     pub fn awaits_replay(&self) -> bool {
         self.plane.stale_read().is_ok_and(|state| matches!(query::restored(&state), Ok(Some(_))))
     }
 
-    /// Whether it leads, as far as it knows.
+    /// Returns whether the replica believes that it is the leader.
     pub fn is_leader(&self) -> bool {
         self.plane.group.leadership().borrow().is_leader
     }
@@ -324,8 +328,10 @@ impl Replica {
         self.plane.feed.applied_at(revision)
     }
 
-    /// Waits until it has stopped by itself, and returns why: its disk is full or fails, its state is not the others', or the cluster
-    /// has removed it. Nothing of it works any more: call [`Replica::shutdown`], and end with [`Error::exit_code`].
+    /// Waits until the replica stops on its own, and returns why: for example, its disk is full or failing,
+    /// its state has diverged, or the cluster has removed it.
+    ///
+    /// The replica is then unusable. Call [`Replica::shutdown`], and exit with [`Error::exit_code`].
     pub async fn stopped(&self) -> Error {
         tokio::select! {
             reason = self.plane.stopped() => Error::Consensus(reason),
@@ -334,37 +340,38 @@ impl Replica {
         }
     }
 
-    /// How it stands in the replicated group.
+    /// Returns the replica's status in the credentials group.
     pub fn status(&self) -> Status {
         self.plane.group.status()
     }
 
-    /// The log of messages, which a cluster has once it uses it. Let go of it before [`Replica::shutdown`].
+    /// Returns the message log, if the cluster uses it. Drop the handle before [`Replica::shutdown`].
     pub fn messages(&self) -> Option<Group<MessageLog>> {
         self.plane.messages.group()
     }
 
-    /// Whether the log of messages may serve broker nodes: a majority of the replicas has begun to vote in it.
+    /// Returns whether the message log may serve broker nodes: a majority of the replicas have become its
+    /// voters.
     pub fn serves_messages(&self) -> bool {
         self.plane.messages.serving().is_ok()
     }
 
-    /// Commits a command that changes nothing, and waits for it: what any change costs at least.
+    /// Commits a no-op command and waits for it. This is the minimum cost of any change.
     pub async fn commit_empty(&self) -> Result<(), Error> {
         let operation = Operation::RecordUsage { used: Vec::new(), time: self.plane.clock.now() };
         self.commit(operation).await.map(drop)
     }
 
-    /// Commits a command in the name of the replica itself, as founding does; nobody's role is asked. For programs
-    /// that hold a replica, such as one that fills a state.
+    /// Commits a command as the replica itself, without authorization, as bootstrapping does. This is for
+    /// programs that embed a replica, for example to populate its state.
     ///
     /// # Errors
-    /// The state's refusal, or that it is not, or not known to be, committed.
+    /// The state machine rejected the command, or it is not known to be committed.
     pub async fn commit(&self, operation: Operation) -> Result<Outcome, Error> {
         Ok(self.plane.propose(&Caller::Local.to_string(), operation).await??)
     }
 
-    /// A token with which nodes can join; `uses` without a number: without limit (brokers only).
+    /// Creates a join token. If `uses` is `None`, the token has unlimited uses (brokers only).
     pub async fn create_join_token(
         &self,
         kind: NodeKind,
@@ -374,16 +381,16 @@ impl Replica {
         Ok(self.operations.create_join_token(&Caller::Local, kind, uses, millis(ttl)).await?.0)
     }
 
-    /// Stops: unready first, then no new connections; another replica takes the lead over. Its files are released
-    /// when this returns.
+    /// Shuts the replica down: marks it unready, transfers its leadership, and stops accepting connections.
+    /// Its files are released when this returns.
     pub async fn shutdown(self) {
         let Replica { health, shutdown, cut, plane, servers, operations, store, drain, .. } = self;
         health.drain();
-        // The heir must reach this replica to take over from it, so the listener stays until then.
+        // The next leader must reach this replica to take over, so the listener stays open until then.
         plane.shutdown().await;
         shutdown.cancel();
         let mut servers = JoinSet::from_iter(servers.into_iter().map(|server| async {
-            // A server that ended badly has said so itself.
+            // A server logs its own errors.
             let _ = server.await;
         }));
         if timeout(drain, async { while servers.join_next().await.is_some() {} }).await.is_err() {
@@ -401,7 +408,7 @@ impl Replica {
     }
 }
 
-/// Listens. A drawn port is drawn once: the others know this replica by it.
+/// Binds the gRPC listener. An ephemeral port is reused after a restart, because the other replicas store it.
 async fn bind(config: &Config, data: &DataFolder) -> Result<(TcpListener, SocketAddr), Error> {
     let mut listen = config.listen;
     if let Some(member) = data.member()?
@@ -415,7 +422,7 @@ async fn bind(config: &Config, data: &DataFolder) -> Result<(TcpListener, Socket
     Ok((listener, address))
 }
 
-/// What is in the data folder, or a new cluster, or one that is joined.
+/// Loads the membership from the data directory, or else bootstraps or joins a cluster.
 async fn begin(
     config: &Config,
     data: &DataFolder,
@@ -467,7 +474,7 @@ async fn begin(
     }
 }
 
-/// Makes this replica the only one of its groups.
+/// Makes this replica the only member of its groups.
 async fn survive(data: &DataFolder, member: &Member) -> Result<(), Error> {
     for (store, group) in [(data.state(), GROUP), (data.messages(), crate::messages::GROUP)] {
         if Store::is_in(&store) {
@@ -494,7 +501,8 @@ async fn found(
     Ok(Begun { member, initialize, joined: false, is_restored: false })
 }
 
-/// Runs `work` while `/healthz` responds, so that a liveness probe does not kill a replica that needs minutes.
+/// Runs `work` while `/healthz` responds, so that a liveness probe does not kill a replica that needs
+/// minutes.
 async fn with_health_page<T>(
     config: &Config,
     activity: String,
@@ -518,21 +526,22 @@ fn acceptor(config: &Config, identity: &Identity, clock: &ClusterClock) -> Resul
     Ok(TlsAcceptor::from(Arc::new(tls)))
 }
 
-/// By which those are served who share a secret with this replica.
+/// Derives the server keys for peers that share a secret with this replica.
 fn shared_keys(config: &Config) -> Result<Vec<(Sharers, ServerKey)>, Error> {
     let secrets = [(Sharers::Replicas, &config.secret), (Sharers::Brokers, &config.broker_secret)];
     let known = secrets.into_iter().filter_map(|(sharers, secret)| Some((sharers, secret.as_ref()?)));
     known.map(|(sharers, secret)| Ok((sharers, secret.server_key(sharers)?))).collect()
 }
 
-/// Answers replicas that look for their cluster, where this one was told of them.
+/// Creates the service for replicas that are discovering their cluster, if a replica list is configured.
 fn host(config: &Config, api: &Api, data: &DataFolder) -> Option<Host> {
     let (roster, secret) = (config.replicas.clone()?, config.secret.clone()?);
     let standing = Standing::Member(Box::new(api.clone()), data.clone());
     Some(Host { name: config.name.clone(), roster, secret, standing })
 }
 
-/// The others know this replica by what is in its data folder.
+/// Checks that the configured name and address match the stored ones, by which the cluster knows this
+/// replica.
 fn check(config: &Config, member: &Member, address: &str) -> Result<(), Error> {
     let wrong = |key: &str, value: &str, stored: &str| {
         let remedy = format!(

@@ -8,10 +8,10 @@ use crate::error::Error;
 
 /// Seals and opens secrets.
 pub trait Seal: Send + Sync + 'static {
-    /// The sealed form of `plain`: authenticated, and different at each call.
+    /// Encrypts and authenticates `plain`. The result differs on each call.
     fn seal(&self, plain: &[u8]) -> Result<Vec<u8>, Error>;
 
-    /// What was sealed. Fails for bytes that another key sealed, or that changed since.
+    /// Decrypts sealed bytes. Fails if they were sealed with another key or modified.
     fn open(&self, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, Error>;
 }
 
@@ -23,29 +23,30 @@ const FORMAT_AES_256_GCM: u8 = 1;
 
 /// The cluster's key-encryption key: AES-256-GCM with a random nonce.
 ///
-/// Nonces are drawn at random, which is safe up to 2^32 seals; keys are sealed when an authority is made or
-/// ticket keys rotate, some thousands in the life of a cluster.
+/// Random nonces are safe for up to 2^32 seals. Keys are sealed when an authority is created or ticket keys
+/// rotate, a few thousand times in the life of a cluster.
 pub struct KeyEncryptionKey {
     bytes: Zeroizing<[u8; KEY_ENCRYPTION_KEY_LEN]>,
     key: LessSafeKey,
 }
 
 impl KeyEncryptionKey {
-    /// A new random key.
+    /// Generates a random key.
     pub fn generate() -> Result<KeyEncryptionKey, Error> {
         let mut bytes = Zeroizing::new([0; KEY_ENCRYPTION_KEY_LEN]);
         rand::fill(bytes.as_mut()).map_err(|_| Error::Randomness)?;
         KeyEncryptionKey::from_bytes(bytes.as_ref())
     }
 
-    /// A key that was stored or handed over at joining.
+    /// Loads a key that was stored, or received when joining.
     pub fn from_bytes(bytes: &[u8]) -> Result<KeyEncryptionKey, Error> {
         let fixed = <[u8; KEY_ENCRYPTION_KEY_LEN]>::try_from(bytes).map_err(|_| Error::Sealed)?;
         let key = UnboundKey::new(&AES_256_GCM, bytes).map_err(|_| Error::Sealed)?;
         Ok(KeyEncryptionKey { bytes: Zeroizing::new(fixed), key: LessSafeKey::new(key) })
     }
 
-    /// A hash that the cluster's replicas alone can compute, the same on each, for one purpose.
+    /// Computes an HMAC under a key derived for `purpose`. Only this cluster's replicas can compute it, and
+    /// all get the same result.
     pub(crate) fn keyed_hash(&self, purpose: &[u8], message: &[u8]) -> [u8; 32] {
         let hash = |key: &[u8], message: &[u8]| {
             let mut tag = [0; 32];
@@ -55,7 +56,7 @@ impl KeyEncryptionKey {
         hash(Zeroizing::new(hash(self.bytes.as_ref(), purpose)).as_ref(), message)
     }
 
-    /// The key itself, for the data folder and for a replica that joins.
+    /// Returns the raw key, for the data directory or a joining replica.
     pub fn bytes(&self) -> &[u8; KEY_ENCRYPTION_KEY_LEN] {
         &self.bytes
     }

@@ -23,21 +23,21 @@ use crate::messages::{Calls, MessagesService};
 use crate::peer::PeerService;
 use crate::plane::Plane;
 
-/// A peer that does not answer a ping is gone.
+/// A peer that does not respond to a ping is disconnected.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Calls at a time on one connection.
+/// The maximum number of concurrent calls per connection.
 const STREAMS_MAX: u32 = 1_024;
 const STREAM_WINDOW: u32 = 4 * 1_024 * 1_024;
 const CONNECTION_WINDOW: u32 = 16 * 1_024 * 1_024;
 
-/// What is served.
+/// The services of the gRPC server.
 pub(crate) struct Services {
     pub(crate) api: Api,
     pub(crate) backups: Backups,
-    /// For replicas that look for their cluster.
+    /// Serves replicas that are discovering their cluster.
     pub(crate) founding: Option<Host>,
-    /// For broker nodes that know their secret.
+    /// Serves broker nodes that join with the shared secret.
     pub(crate) joining: Option<Invitations>,
     pub(crate) plane: Arc<Plane>,
     pub(crate) access: Arc<Access>,

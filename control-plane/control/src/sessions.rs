@@ -1,4 +1,4 @@
-//! Questions and orders about live sessions, to all brokers through all replicas.
+//! Sends session queries and commands to all brokers, through all replicas.
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -20,16 +20,16 @@ use crate::counts::{Counts, Limit};
 use crate::plane::{NodeStatus, Plane};
 use crate::watch::Watcher;
 
-/// How long a broker may take to answer.
+/// How long a broker may take to respond.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a replica may take to answer for its brokers.
+/// How long a replica may take to respond for its brokers.
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// Sessions of one message between replicas, in encoded bytes, unless a single one has more.
+/// The maximum encoded size of the sessions in one message between replicas, unless a single one is larger.
 const PART_BYTES_MAX: usize = 256 * 1024;
 
-/// Which live sessions are meant, as a broker node can tell by itself.
+/// Selects live sessions by criteria that a broker node can evaluate locally.
 #[derive(Clone)]
 pub(crate) enum SessionFilter {
     All,
@@ -37,26 +37,26 @@ pub(crate) enum SessionFilter {
     Authority(TenantName, AuthorityName),
     /// Needs [`Feature::DurableRevocation`](revoq_credentials::Feature::DurableRevocation).
     Serial(revoq_credentials::RevokedSerial),
-    /// Of clients that showed one of these credentials.
+    /// Sessions that authenticated with one of these credentials.
     Credentials(Vec<Fingerprint>),
     ClientId(String),
     /// Needs [`Feature::TenantScope`](revoq_credentials::Feature::TenantScope).
     TenantClient(TenantName, String),
     WithoutCertificate,
-    /// Of clients that showed nothing.
+    /// Anonymous sessions.
     WithoutCredential,
-    /// Of clients of the tenant that subscribe to a topic of the map, by either name.
+    /// Sessions of the tenant that subscribe to a mapped topic, by either name.
     TopicMap(TenantName, TopicMap),
 }
 
-/// What all broker nodes answered.
+/// The combined responses of all broker nodes.
 pub(crate) struct FromBrokers<T> {
     pub(crate) items: Vec<T>,
-    /// The names of those that may have sessions and did not answer.
+    /// The names of the nodes that may have sessions and did not respond.
     pub(crate) missing: Vec<String>,
 }
 
-/// A client's connection. What its broker node says of it is passed on as it came: texts and credentials are empty where the
+/// A client's connection, exactly as its broker node reported it. Strings and credentials are empty if the
 /// client has none.
 pub(crate) struct LiveSession {
     pub(crate) node: NodeId,
@@ -66,7 +66,7 @@ pub(crate) struct LiveSession {
     pub(crate) client_id: String,
     pub(crate) tenant: String,
     pub(crate) device: String,
-    /// Of the certificate, as those of the password and the token below.
+    /// The fingerprint of the certificate. `password` and `token` are fingerprints too.
     pub(crate) fingerprint: Bytes,
     pub(crate) authority: String,
     pub(crate) address: String,
@@ -77,7 +77,7 @@ pub(crate) struct LiveSession {
     pub(crate) token: Bytes,
 }
 
-/// A client that was not let in. Texts are as its broker node says, and empty where that does not know.
+/// A rejected client, as its broker node reported it. Unknown values are empty.
 pub(crate) struct RefusedClient {
     pub(crate) node: NodeId,
     pub(crate) node_name: String,
@@ -89,14 +89,14 @@ pub(crate) struct RefusedClient {
     pub(crate) cause: String,
 }
 
-/// How many sessions of a broker node are meant.
+/// The number of matching sessions on a broker node.
 pub(crate) struct SessionCount {
     pub(crate) node: NodeId,
     pub(crate) node_name: String,
     pub(crate) live: u64,
-    /// Kept for clients that are away, ...
+    /// Persistent sessions of offline clients.
     pub(crate) away: u64,
-    /// ... and the messages that wait in them.
+    /// Messages queued for the offline sessions.
     pub(crate) waiting: u64,
 }
 
@@ -107,7 +107,7 @@ impl SessionCount {
 }
 
 impl Plane {
-    /// At most `limit` live sessions, and how many there are.
+    /// Returns at most `limit` live sessions, and their total number.
     pub(crate) async fn list_sessions(
         &self,
         filter: SessionFilter,
@@ -135,19 +135,19 @@ impl Plane {
         FromBrokers { items: refusals.map(RefusedClient::from).collect(), missing }
     }
 
-    /// One count a broker node.
+    /// Returns one count per broker node.
     pub(crate) async fn count_sessions(&self, filter: SessionFilter) -> FromBrokers<SessionCount> {
         let (replies, missing) = self.ask_brokers(filter, Action::Count, 0).await;
         FromBrokers { items: replies.into_iter().map(SessionCount::from).collect(), missing }
     }
 
-    /// Ends live sessions, and counts them.
+    /// Disconnects live sessions, and counts them.
     pub(crate) async fn disconnect_sessions(&self, filter: SessionFilter) -> FromBrokers<SessionCount> {
         let (replies, missing) = self.ask_brokers(filter, Action::Disconnect, 0).await;
         FromBrokers { items: replies.into_iter().map(SessionCount::from).collect(), missing }
     }
 
-    /// The answers, one a node, and the names of the nodes that may have sessions and gave none.
+    /// Returns one response per node, and the names of the nodes that may have sessions but did not respond.
     async fn ask_brokers(
         &self,
         filter: SessionFilter,
@@ -172,7 +172,7 @@ impl Plane {
         (replies.into_values().collect(), missing.into_iter().collect())
     }
 
-    /// The answers of the brokers that this replica serves.
+    /// Queries the brokers that this replica serves.
     pub(crate) async fn local_sessions(
         &self,
         filter: v1::SessionFilter,
@@ -242,7 +242,7 @@ async fn ask(
     let name = names.get(&node).cloned().unwrap_or_else(|| node.to_string());
     let mut sessions = answer.sessions;
     for session in &mut sessions {
-        // A broker speaks for itself alone.
+        // A broker may report only its own sessions.
         session.node = node;
         session.node_name.clone_from(&name);
     }
@@ -330,7 +330,7 @@ impl From<PeerSessionsReply> for SessionCount {
     }
 }
 
-/// A reply in parts that fit in messages; each carries the count.
+/// Splits a reply into parts that each fit in a message and carry the count.
 pub(crate) fn in_parts(reply: PeerSessionsReply) -> Vec<PeerSessionsReply> {
     let PeerSessionsReply { sessions, .. } = reply;
     let first = PeerSessionsReply { sessions: Vec::new(), ..reply };

@@ -1,6 +1,6 @@
 //! The mapping of errors to gRPC status codes; the one table of the control plane.
 //!
-//! Messages carry the field, the value and the remedy. What is broken inside a replica reaches its log and not the
+//! Messages carry the field, the value and the remedy. Internal errors are logged, and not returned to the
 //! caller.
 
 use axum::http::StatusCode;
@@ -14,19 +14,19 @@ use tracing::error;
 
 use crate::error::Error;
 
-/// What everybody is told by a replica that has stopped by itself.
+/// The message that a replica returns after a fault has stopped it.
 pub(crate) const STOPPED: &str = "this replica has stopped; another one serves";
 
-/// What was to change has this state already.
+/// Metadata key: the resource is already in the requested state.
 const ALREADY: &str = "already-bin";
-/// The request was carried out before, and came to this.
+/// Metadata key: the outcome of a request that was already executed.
 const REPEATED: &str = "repeated-bin";
-/// What is wrong in a request, ...
+/// Metadata key: the invalid field of a request.
 pub(crate) const FIELD: &str = "field-bin";
-/// ... and what is expected.
+/// Metadata key: the expected value of the invalid field.
 pub(crate) const REMEDY: &str = "remedy-bin";
 
-/// What a caller is answered.
+/// Converts an error to the status for the caller.
 #[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
 pub(crate) fn status(error: Error) -> Status {
     let code = code(&error);
@@ -57,18 +57,18 @@ pub(crate) fn status(error: Error) -> Status {
     status
 }
 
-/// A part of a refusal by itself, beside its message.
+/// Returns one detail of a rejection from the status metadata.
 pub(crate) fn said(status: &Status, key: &str) -> Option<String> {
     let bytes = status.metadata().get_bin(key)?.to_bytes().ok()?;
     String::from_utf8(bytes.to_vec()).ok()
 }
 
-/// What a request came to that was carried out before.
+/// Returns the outcome of a request that was already executed.
 pub(crate) fn repeated(status: &Status) -> Option<Outcome> {
     revoq_rows::decode(&status.metadata().get_bin(REPEATED)?.to_bytes().ok()?).ok()
 }
 
-/// The same for those who call over HTTP.
+/// Maps a gRPC status code to an HTTP status code.
 pub(crate) fn http_code(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument => StatusCode::BAD_REQUEST,
@@ -79,13 +79,13 @@ pub(crate) fn http_code(code: Code) -> StatusCode {
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => StatusCode::SERVICE_UNAVAILABLE,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        // It may have happened: with an idempotency key it can be asked for again.
+        // The request may have been executed. It can be retried with an idempotency key.
         Code::Unknown => StatusCode::GATEWAY_TIMEOUT,
         Code::Ok | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }
 
-/// The code of each error.
+/// Maps an error to its gRPC status code.
 fn code(error: &Error) -> Code {
     match error {
         Error::Invalid { .. } => Code::InvalidArgument,
@@ -155,7 +155,7 @@ fn message(error: &Error) -> String {
         Error::Consensus(inner @ (Consensus::NoLeader | Consensus::NotLeader { .. })) => {
             format!("{inner}; nothing changed, try again in a second")
         }
-        // Its log says why.
+        // The cause is in the replica's log.
         Error::Consensus(
             Consensus::Disk { .. }
             | Consensus::Diverged { .. }

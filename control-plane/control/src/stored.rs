@@ -10,7 +10,7 @@ use crate::lease::moment;
 use crate::machine::Credentials;
 use crate::watch::{ChangeRows, FeedEvent, Rows, Snapshot, Stored};
 
-/// The group and the machine that encodes its events.
+/// The credentials group, and the state machine that encodes its events.
 pub(crate) struct GroupState {
     pub(crate) group: Group<Credentials>,
     pub(crate) machine: Arc<Credentials>,

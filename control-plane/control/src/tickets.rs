@@ -1,4 +1,4 @@
-//! Keys for TLS session tickets, which all brokers share. They travel the log sealed.
+//! TLS session ticket keys, shared by all brokers. They are sealed in the log.
 
 use aws_lc_rs::rand;
 use prost::Message;
@@ -9,11 +9,11 @@ use zeroize::Zeroizing;
 use crate::error::Error;
 use crate::seal::Seal;
 
-/// The current key and those that still open tickets.
+/// The number of keys retained: the current one, and older ones that still decrypt tickets.
 const KEYS_KEPT: usize = 3;
 
-/// A list with a new current key. `old` keys still open the tickets they sealed, as far as they are kept;
-/// without `old`, every ticket given out is void.
+/// Returns a key list with a new current key. The retained `old` keys still decrypt their tickets. Without
+/// `old`, all issued tickets become invalid.
 pub fn fresh_ticket_keys(seal: &dyn Seal, old: Option<&SealedTicketKeys>) -> Result<SealedTicketKeys, Error> {
     let mut keys = vec![new_key()?];
     if let Some(old) = old {
@@ -24,7 +24,7 @@ pub fn fresh_ticket_keys(seal: &dyn Seal, old: Option<&SealedTicketKeys>) -> Res
     Ok(SealedTicketKeys(seal.seal(&plain)?))
 }
 
-/// The keys as brokers get them.
+/// Decrypts the keys for brokers.
 pub fn open_ticket_keys(seal: &dyn Seal, sealed: &SealedTicketKeys) -> Result<v1::TicketKeys, Error> {
     let plain = seal.open(&sealed.0)?;
     v1::TicketKeys::decode(plain.as_slice()).map_err(|error| Error::corrupt("the list of ticket keys", error))

@@ -1,4 +1,4 @@
-//! TLS of the gRPC listener, and who the peer says it is.
+//! TLS for the gRPC listener, and the identity of the peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use x509_parser::prelude::FromDer;
 use crate::error::Error;
 use crate::signer::ClusterRole;
 
-/// The listener's configuration: TLS 1.3 and 1.2, client certificates optional, no resumption. A resumed
-/// handshake asks no verifier, and the connections of this API are long-lived.
+/// Builds the listener's configuration: TLS 1.3 and 1.2, optional client certificates, no resumption. A
+/// resumed handshake skips the verifier, and the connections of this API are long-lived.
 ///
-/// Those who share a secret are served under another name, with the key that follows from it.
+/// Peers that share a secret use a different server name, which selects the key derived from that secret.
 pub(crate) fn server(identity: &Identity, shared: Vec<(Sharers, ServerKey)>) -> Result<ServerConfig, Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = PeerVerifier::new(&identity.authority_pem, &provider)?;
@@ -42,7 +42,7 @@ pub(crate) fn server(identity: &Identity, shared: Vec<(Sharers, ServerKey)>) -> 
     Ok(without_resumption(config))
 }
 
-/// That of a replica without a cluster.
+/// Builds the configuration of a replica that has no cluster yet.
 pub(crate) fn before_joining(key: ServerKey) -> Result<ServerConfig, Error> {
     let shared = vec![(Sharers::Replicas.name(), certified(key)?)];
     let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -66,7 +66,7 @@ fn without_resumption(mut config: ServerConfig) -> ServerConfig {
     config
 }
 
-/// By the name that a client asks for.
+/// Selects the server certificate by SNI.
 #[derive(Debug)]
 struct Keys {
     own: Option<Arc<CertifiedKey>>,
@@ -97,8 +97,8 @@ fn key(text: &str) -> Result<PrivateKeyDer<'static>, Error> {
     Ok(PrivatePkcs8KeyDer::from(list.swap_remove(0)).into())
 }
 
-/// Takes certificates of the cluster authority, and expired ones too: whoever holds one shall be told so by an
-/// answer, and not by a broken connection. Their calls are refused.
+/// Accepts certificates of the cluster authority, including expired ones. Calls with an expired certificate
+/// are rejected later, so that the caller gets an error message instead of a failed handshake.
 #[derive(Debug)]
 struct PeerVerifier {
     inner: Arc<dyn ClientCertVerifier>,
@@ -171,11 +171,11 @@ impl ClientCertVerifier for PeerVerifier {
     }
 }
 
-/// What a certificate of the cluster authority says; its chain was verified in the handshake.
+/// The contents of a certificate of the cluster authority. Its chain was verified in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PeerCertificate {
     pub(crate) fingerprint: Fingerprint,
-    /// `None` for a subject organization that means nothing to us.
+    /// `None` if the subject organization is not a known role.
     pub(crate) role: Option<ClusterRole>,
     /// The subject common name.
     pub(crate) name: String,

@@ -1,7 +1,8 @@
 //! Driver: work on the credential state that takes many commands.
 //!
-//! The leader repairs the rows of earlier releases, which also puts [`Feature::DurableRevocation`] in use, and then links
-//! certificates to the authorities that were trusted after them. An operation that depends on either does it first.
+//! The leader repairs the rows of earlier releases, which also puts [`Feature::DurableRevocation`] in use,
+//! and then links certificates to the authorities that were trusted after them. An operation that depends on
+//! either does it first.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Driver: the server of the console and the REST API, with TLS where it has a certificate.
+//! Driver: serves the console and the REST API, with TLS if a certificate is configured.
 
 use std::io;
 use std::net::SocketAddr;
@@ -34,21 +34,21 @@ use crate::listener::{Connection, Listener};
 use crate::metrics::Metrics;
 use crate::rest::{self, Rest};
 
-/// A certificate that was renewed is in use after this.
+/// How often the certificate files are reloaded.
 const LOOK: Duration = Duration::from_secs(60);
 
-/// Names under which browsers may ask: those that the operator gave, and the address that is listened on.
+/// Returns the host names that browsers may use: the configured ones and the listen address.
 fn hosts(config: &Config) -> Arc<[String]> {
     let address = config.web_listen.map(|address| address.ip()).filter(|ip| !ip.is_unspecified());
     let address = address.map(|ip| if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() });
     config.console_hosts.iter().cloned().chain(address).collect()
 }
 
-/// Programs and people have the same address.
+/// The REST API and the console, which share one address.
 pub(crate) struct Web {
     rest: Rest,
     console: Console,
-    /// Of the links that let a browser in: scheme and host, without the port where that is the listener's.
+    /// The scheme and host of login links. A host without a port uses the listener's.
     origin: (&'static str, Option<String>),
 }
 
@@ -75,7 +75,7 @@ impl Web {
         }
     }
 
-    /// Where browsers reach the console that listens at `address`.
+    /// Returns the URL of the console that listens on `address`.
     fn console_address(&self, address: SocketAddr) -> String {
         let (scheme, host) = &self.origin;
         let host = match host {
@@ -96,7 +96,8 @@ impl Web {
         Router::new().fallback_service(choose)
     }
 
-    /// Serves until `shutdown`; answers where. `limited` makes a listener of a socket.
+    /// Serves until `shutdown`. Returns the server's task and the bound address. `limited` wraps the socket
+    /// in a listener with connection limits.
     pub(crate) async fn serve(
         self,
         address: SocketAddr,
@@ -141,7 +142,7 @@ where
     })
 }
 
-/// Connections that have shaken hands.
+/// Connections that have completed the TLS handshake.
 struct Accepted {
     connections: ReceiverStream<io::Result<Connection>>,
     address: SocketAddr,
@@ -156,7 +157,7 @@ impl axum::serve::Listener for Accepted {
             match self.connections.next().await {
                 Some(Ok(connection)) => return (connection, self.address),
                 Some(Err(_)) => {}
-                // It shuts down.
+                // The server is shutting down.
                 None => std::future::pending().await,
             }
         }
@@ -179,7 +180,7 @@ impl ResolvesServerCert for Current {
     }
 }
 
-/// Reads the files again and again: certificates are renewed in place.
+/// Reloads the files periodically, because certificates are renewed in place.
 async fn renew(files: ServerFiles, current: Arc<Current>, shutdown: CancellationToken) {
     loop {
         tokio::select! {
@@ -188,7 +189,7 @@ async fn renew(files: ServerFiles, current: Arc<Current>, shutdown: Cancellation
         }
         match files.read() {
             Ok(key) => current.key.store(Arc::new(key)),
-            // The old one is served on.
+            // The previous certificate stays in use.
             Err(error) => tracing::warn!(%error, "the server certificate cannot be read again"),
         }
     }

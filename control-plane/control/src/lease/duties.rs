@@ -1,4 +1,4 @@
-//! What the leader does unasked.
+//! The leader's periodic tasks.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,26 +10,26 @@ use super::keeper::LeaseKeeper;
 use super::{millis, moment};
 use crate::machine::Marks;
 
-/// How often the leader looks at its duties.
+/// How often the leader checks for due tasks.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// A broker node of which nothing was heard for so long, beyond all that it may have held, is forgotten. One that
-/// keeps its certificate in files may be down for an evening and must find its row again.
+/// A broker node is removed after it has been silent for this long beyond any lease it may have held. A node
+/// that stores its certificate in files may be down for hours, and must still find its row.
 const FORGET_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
-/// Nodes that are forgotten at one look.
+/// The maximum number of nodes removed per check.
 const FORGET_AT_ONCE: usize = 16;
 
-/// What is to be proposed now.
+/// The commands that are due.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
-    /// Ticket keys are to be replaced.
+    /// The ticket keys must be rotated.
     pub(crate) ticket_keys: bool,
-    /// Nodes that are to be removed.
+    /// The removals of silent nodes.
     pub(crate) forget: Vec<Operation>,
 }
 
-/// Calls `act` with what is due, as long as this replica leads and until `stop`.
+/// Calls `act` with the due tasks while this replica is the leader, until `stop`.
 pub(crate) async fn duties<F: Future<Output = ()>>(
     keeper: Arc<LeaseKeeper>,
     marks: Arc<Marks>,
@@ -49,7 +49,7 @@ pub(crate) async fn duties<F: Future<Output = ()>>(
 }
 
 impl LeaseKeeper {
-    /// What is due; `None` if this replica does not lead or nothing is.
+    /// Returns `None` if nothing is due or this replica is not the leader.
     fn due(&self, marks: &Marks) -> Option<Due> {
         let settled =
             |leases: &mut Leases| leases.settled().then(|| leases.forgettable(moment(), FORGET_AFTER));

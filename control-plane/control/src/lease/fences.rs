@@ -13,7 +13,7 @@ use tonic::Status;
 use super::keeper::{LeaseKeeper, moved};
 use super::{micros, millis, moment};
 
-/// Updates between the first and the last come at most this often.
+/// The minimum interval between intermediate updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Watched {
@@ -21,29 +21,32 @@ struct Watched {
     changed: watch::Receiver<u64>,
     term: u64,
     revision: u64,
-    /// The last revision up to it that has an event.
+    /// The last revision up to `revision` that has an event.
     target: u64,
-    /// Nodes that have yet to be looked at, the one last that it waits for; none: every node is to be looked at.
+    /// The nodes left to check, with the awaited one last. If empty, every node is checked.
     waiting: Vec<u64>,
-    /// What the last update said of the nodes, as a hash: of a thousand nodes it is large, and fences may be many.
+    /// A hash of the nodes in the last update. The update itself is large with a thousand nodes, and there
+    /// may be many fences.
     said: Option<u64>,
     complete: bool,
     next_update: Instant,
-    /// The same moment on both clocks, so that what is printed stays the same when the wall clock is set.
+    /// The same instant on both clocks, so that reported times stay stable when the wall clock is adjusted.
     begun: (Moment, u64),
 }
 
 impl LeaseKeeper {
-    /// The fence of a committed revision: an update at once, then as nodes come further, until none is waiting.
+    /// Streams the fence of a committed revision: one update immediately, then more as nodes progress, until
+    /// none is waiting.
     ///
-    /// Fails with `OUT_OF_RANGE` for a revision that is not committed, with `FAILED_PRECONDITION` or
-    /// `UNAVAILABLE` where this replica does not lead; the stream ends with the latter when it ceases to.
+    /// Fails with `OUT_OF_RANGE` if the revision is not committed, and with `FAILED_PRECONDITION` or
+    /// `UNAVAILABLE` if this replica is not the leader. The stream ends with `UNAVAILABLE` if it loses the
+    /// leadership.
     pub(crate) async fn fence(
         self: &Arc<Self>,
         revision: u64,
     ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
         self.settle(revision).await?;
-        // In one look: a new term begins with an account that knows nothing yet.
+        // Check both under one lock, because a new term starts with an empty account.
         let covering = |leases: &mut Leases| leases.term().filter(|_| leases.covers(revision));
         let term = self.leases(covering)?.ok_or_else(moved)?;
         let watched = Watched {
@@ -82,14 +85,15 @@ impl Watched {
                 Err(status) => return Some(Err(status)),
             };
             tokio::select! {
-                // Acks come in crowds: those that are ready by now are taken before the next look.
+                // Acknowledgements arrive in bursts, so let the ready ones be processed before the next
+                // check.
                 _ = self.changed.changed() => tokio::task::yield_now().await,
                 () = sleep_until(wake) => {}
             }
         }
     }
 
-    /// What to say now; else when to look again, if nothing changes before.
+    /// Returns the update to send now, or else when to check again if nothing changes.
     fn look(&mut self) -> Result<Look, Status> {
         let now = moment();
         let (nodes, target) = (&mut self.waiting, self.target);
@@ -98,7 +102,8 @@ impl Watched {
                 return Err(moved());
             }
             let until = leases.waits_for_one(now, target, nodes).or_else(|| {
-                // It is complete only when every node says so at once: a new process of one may be waited for again.
+                // The fence is complete only if no node is waiting in a single pass, because a node's new
+                // process may have to be awaited again.
                 nodes.extend(leases.known());
                 leases.waits_for_one(now, target, nodes)
             });
@@ -108,7 +113,7 @@ impl Watched {
         let Some(lines) = lines else {
             return Ok(Look::Sleep(self.next_update.min(passed(until, now))));
         };
-        // All nodes are looked at this often, whatever comes of it.
+        // Limits how often all nodes are examined, whether or not an update results.
         self.next_update = Instant::now() + UPDATE_INTERVAL;
         let next = lines.iter().filter_map(|line| match line.standing {
             Standing::Waiting { until } => Some(until),
@@ -135,7 +140,7 @@ enum Look {
     Sleep(Instant),
 }
 
-/// When `moment` has passed: a millisecond beyond. Where there is none, at the next update.
+/// Returns one millisecond after `moment`, or the time of the next update if there is none.
 fn passed(moment: Option<Moment>, now: Moment) -> Instant {
     let left = moment.map_or(UPDATE_INTERVAL, |moment| moment.saturating_sub(now));
     Instant::now() + left + Duration::from_millis(1)
@@ -162,7 +167,7 @@ fn fence_node(line: NodeStanding, applied: Option<Moment>, begun: (Moment, u64))
     }
 }
 
-/// A moment on the wall clock, given one that is known on both.
+/// Converts a moment to wall-clock time, given one instant on both clocks.
 pub(crate) fn wall_at(moment: Moment, (then, then_ms): (Moment, u64)) -> u64 {
     let (ahead, behind) = (millis(moment.saturating_sub(then)), millis(then.saturating_sub(moment)));
     then_ms.saturating_add(ahead).saturating_sub(behind)

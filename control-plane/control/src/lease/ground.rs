@@ -1,4 +1,4 @@
-//! What the keeper of the leases stands on: the replicated state and the quorum.
+//! The lease keeper's backend: the replicated state and the quorum.
 use std::time::Duration;
 
 use revoq_consensus::Group;
@@ -8,30 +8,30 @@ use revoq_lease::{NodeRow, Proof};
 use crate::error::Error;
 use crate::machine::Credentials;
 
-/// Stored events that are read at a time.
+/// The number of stored events per read.
 const PAST_ROWS: usize = 1_000;
 
 /// The replicated state and the quorum.
 #[tonic::async_trait]
 pub(crate) trait Ground: Send + Sync + 'static {
-    /// The broker nodes' rows by number, and the revision at which they stand so.
+    /// Returns the applied revision and the rows of broker nodes, sorted by number.
     fn brokers(&self) -> Result<(u64, Vec<NodeRow>), Error>;
 
-    /// The settings, and the revision at which they stand so.
+    /// Returns the applied revision and the settings.
     fn settings(&self) -> Result<(u64, Settings), Error>;
 
-    /// Shows each event after a revision that is still stored, in order.
+    /// Calls `each` for every stored event after a revision, in order.
     fn past(&self, after: u64, each: &mut dyn FnMut(&Event)) -> Result<(), Error>;
 
-    /// Asks a quorum whether this replica leads: in which term, and the commit index, once it is certain.
+    /// Confirms this replica's leadership with a quorum, and returns the term and the commit index.
     async fn prove(&self) -> Result<Proof, Error>;
 
-    /// Whether nobody is to be served yet.
+    /// Returns whether leases must be withheld for now.
     fn withholds(&self) -> Result<bool, Error> {
         Ok(false)
     }
 
-    /// Waits until the state stands at `index` or later.
+    /// Waits until `index` is applied.
     async fn wait_applied(&self, index: u64, patience: Duration) -> Result<(), Error>;
 }
 

@@ -1,4 +1,4 @@
-//! Drives [`Leases`]: gives it the time, the rows and the settings, proves the leadership, hands out grants.
+//! Drives [`Leases`]: supplies the time, rows and settings, proves the leadership, and issues grants.
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,41 +24,41 @@ use crate::error::Error;
 use crate::machine::Marks;
 use crate::watch::Feed;
 
-/// Proofs in a lease. A thousand brokers renew every two milliseconds, and each proof asks a quorum: those that come
-/// meanwhile share the next one.
+/// The number of leadership proofs per lease period. A thousand brokers send a renewal every two
+/// milliseconds, and each proof needs a quorum, so renewals that arrive in between share the next proof.
 const PROOFS: u32 = 50;
 
-/// Between the beginnings of two proofs at most: a new broker waits for one.
+/// The maximum interval between proofs, because a new broker has to wait for one.
 const PROOF_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// Between two attempts of a new leader to prove itself.
+/// The delay between a new leader's attempts to prove its leadership.
 const SETTLE_RETRY: Duration = Duration::from_millis(50);
 
-/// The account, and how far it has read the state.
+/// The lease table, and how much of the state it reflects.
 pub(super) struct Account {
     pub(super) leases: Leases,
     settings: Settings,
-    /// Changes of settings up to this revision are in `leases`.
+    /// Setting changes up to this revision are in `leases`.
     settings_at: u64,
-    /// The marks that were seen.
+    /// The last values read from [`Marks`].
     nodes: u64,
     restored: u64,
     /// The nodes that renew their leases.
     pub(super) served: HashMap<u64, Served>,
 }
 
-/// What came of messages about brokers.
+/// The effects of a batch of messages about brokers.
 #[derive(Default)]
 struct Heard {
-    /// A fence may have come further.
+    /// A fence may have progressed.
     news: bool,
     /// A renewal waits for a proof.
     renewals: bool,
-    /// A broker is reached elsewhere.
+    /// A broker's mesh address changed.
     addresses: bool,
 }
 
-/// Keeps the leases of all brokers while this replica leads, and answers fences.
+/// Tracks the leases of all brokers and serves fences while this replica is the leader.
 pub(crate) struct LeaseKeeper {
     account: Mutex<Account>,
     pub(super) ground: Arc<dyn Ground>,
@@ -66,15 +66,15 @@ pub(crate) struct LeaseKeeper {
     pub(super) clock: ClusterClock,
     marks: Arc<Marks>,
     renewals: Notify,
-    /// A broker is reached elsewhere than before.
+    /// Notified when a broker's mesh address changes.
     pub(super) moved: Notify,
     counts: Counts,
-    /// Moves whenever a fence may have come further.
+    /// Changes whenever a fence may have progressed.
     changed: watch::Sender<u64>,
 }
 
 impl LeaseKeeper {
-    /// A keeper that leads nothing yet.
+    /// Creates a keeper that is not the leader yet.
     pub(crate) fn new(
         ground: Arc<dyn Ground>,
         feed: Arc<Feed>,
@@ -88,7 +88,7 @@ impl LeaseKeeper {
             settings,
             settings_at: 0,
             nodes: 0,
-            // Forces the first reading.
+            // Forces the initial read.
             restored: u64::MAX,
             served: HashMap::new(),
         };
@@ -119,7 +119,7 @@ impl LeaseKeeper {
             {
                 debug!(reason = status.message(), "the leadership is not settled yet");
             }
-            // One proof serves every renewal that waits; those that come meanwhile share the next one.
+            // One proof serves all pending renewals. Those that arrive meanwhile share the next one.
             while let Some(batch) = self.begin_proof() {
                 let next = Instant::now() + (self.lease() / PROOFS).min(PROOF_INTERVAL_MAX);
                 self.serve(&batch).await;
@@ -128,7 +128,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// This replica leads and has yet to prove it. Nodes that join before it has are presumed leased.
+    /// Returns whether this replica is the leader but has not proved it yet. Nodes that join before the proof
+    /// are presumed to hold a lease.
     fn unsettled(&self) -> bool {
         let account = self.account.lock();
         account.leases.term().is_some() && !account.leases.settled()
@@ -173,12 +174,12 @@ impl LeaseKeeper {
         self.changed.send_modify(|changes| *changes = changes.wrapping_add(1));
     }
 
-    /// Moves whenever a fence may have come further.
+    /// Returns a receiver that changes whenever a fence may have progressed.
     pub(super) fn changed(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// This replica leads in `term`.
+    /// Records that this replica is the leader in `term`.
     pub(crate) fn elected(&self, term: u64) {
         let mut account = self.account.lock();
         if account.leases.term() != Some(term) {
@@ -190,7 +191,7 @@ impl LeaseKeeper {
         self.wake();
     }
 
-    /// This replica does not lead.
+    /// Records that this replica is not the leader.
     pub(crate) fn deposed(&self) {
         let mut account = self.account.lock();
         account.leases.deposed();
@@ -199,8 +200,8 @@ impl LeaseKeeper {
         self.wake();
     }
 
-    /// Messages about brokers from the replica that serves them, where grants for them go. Those before an error are
-    /// taken.
+    /// Processes messages about brokers. Their grants go to `outlet`, the replica that serves them. Messages
+    /// before an error still take effect.
     pub(crate) fn receive(
         &self,
         messages: impl IntoIterator<Item = Result<v1::PeerMessage, Status>>,
@@ -211,7 +212,7 @@ impl LeaseKeeper {
             messages.into_iter().try_for_each(|message| match message?.message {
                 Some(Message::Renewal(renewal)) => self.renew(account, renewal, outlet, &mut heard),
                 Some(Message::Acknowledgement(ack)) => acknowledge(account, ack, &mut heard),
-                // Of a later version, perhaps.
+                // Possibly a message from a later release.
                 None => Ok(()),
             })
         });
@@ -264,7 +265,7 @@ impl LeaseKeeper {
         Ok(())
     }
 
-    /// The account, brought up to what the state says.
+    /// Brings the account up to date with the state, and calls `ask` with it.
     pub(super) fn with<T>(&self, ask: impl FnOnce(&mut Account) -> T) -> Result<T, Status> {
         let mut account = self.account.lock();
         if let Err(error) = self.catch_up(&mut account) {
@@ -274,7 +275,7 @@ impl LeaseKeeper {
         Ok(ask(&mut account))
     }
 
-    /// As `with`, on the leases alone.
+    /// Like `with`, for the leases only.
     pub(super) fn leases<T>(&self, ask: impl FnOnce(&mut Leases) -> T) -> Result<T, Status> {
         self.with(|account| ask(&mut account.leases))
     }
@@ -282,7 +283,7 @@ impl LeaseKeeper {
     fn catch_up(&self, account: &mut Account) -> Result<(), Error> {
         let restored = self.marks.restored();
         if account.restored != restored {
-            // Brokers may go by any setting of the past that they have not been told the end of.
+            // A broker may still use any past setting whose replacement it has not received.
             self.ground.past(account.settings_at, &mut |event| self.marks.note(event))?;
             self.take_settings(account);
             let (revision, settings) = self.ground.settings()?;
@@ -322,8 +323,8 @@ impl LeaseKeeper {
         Ok(())
     }
 
-    /// Makes sure that this replica leads, and knows every node that joined before it did and the state at
-    /// `revision`.
+    /// Ensures that this replica is the leader, knows every node that joined before its election, and has
+    /// applied `revision`.
     pub(super) async fn settle(&self, revision: u64) -> Result<(), Status> {
         let covered = self.with(|account| account.leases.covers(revision))?;
         if covered && revision <= self.feed.revision() {
@@ -338,8 +339,9 @@ impl LeaseKeeper {
         }
         let patience = Duration::from_secs(5);
         self.ground.wait_applied(commit, patience).await.map_err(crate::status::status)?;
-        // What is published was marked before: where this is so, catching up reads all changes of rows up to the commit. To
-        // read a thousand rows for each fence would hold its events up.
+        // Marks are set before events are published. If the feed has reached the commit, catching up
+        // therefore sees every row change up to it. Reading a thousand rows for each fence would delay its
+        // events.
         let published = self.feed.revision() >= commit;
         let covered = self.with(|account| {
             account.leases.led(proof);
@@ -349,7 +351,7 @@ impl LeaseKeeper {
             }
             Ok::<_, Error>(account.leases.covers(revision))
         })?;
-        // Not if the proof is of another term than the account.
+        // Fails if the proof and the account are from different terms.
         covered.map_err(crate::status::status)?.then_some(()).ok_or_else(moved)
     }
 
@@ -358,12 +360,12 @@ impl LeaseKeeper {
         self.account.lock().settings.lease
     }
 
-    /// How often ticket keys are to be replaced.
+    /// Returns the rotation interval of ticket keys.
     pub(super) fn ticket_rotation(&self) -> Duration {
         self.account.lock().settings.ticket_rotation
     }
 
-    /// Reads what the state has news of, also where nobody asks: past settings bound leases of the present.
+    /// Catches up with the state even without a request, because past settings bound current leases.
     pub(crate) fn refresh(&self) {
         _ = self.with(|_| ());
     }

@@ -1,4 +1,4 @@
-//! What drives the leases and fences of `revoq-lease`: time, rows, the quorum, and where grants go.
+//! The driver of `revoq-lease`: supplies the time, rows and quorum, and delivers grants.
 mod duties;
 mod fences;
 mod ground;
@@ -16,17 +16,17 @@ pub(crate) use ground::Ground;
 pub(crate) use keeper::LeaseKeeper;
 pub(crate) use served::Outlet;
 
-/// Whole milliseconds, as the protocols have them.
+/// Converts to whole milliseconds, for the wire.
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Whole microseconds, as the protocols have them.
+/// Converts to whole microseconds, for the wire.
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Now, on the clock that leases are counted with.
+/// Returns the current time on the lease clock, `CLOCK_BOOTTIME`.
 pub(crate) fn moment() -> Moment {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     Moment::new(u64::try_from(now.tv_sec).unwrap_or_default(), u32::try_from(now.tv_nsec).unwrap_or_default())

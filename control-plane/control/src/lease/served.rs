@@ -1,18 +1,18 @@
-//! What the leader knows of a broker beside its lease.
+//! The leader's state for a broker, apart from its lease.
 use std::sync::Arc;
 
 use revoq_proto::v1::leader_message::Grant;
 
-/// Where grants go: to the replica that serves the broker.
+/// Delivers grants to the replica that serves the broker.
 pub(crate) trait Outlet: Send + Sync + 'static {
-    /// To be handed to the broker after every event up to its commit index.
+    /// Queues a grant, which the broker must receive after every event up to its commit index.
     fn grant(&self, grant: Grant);
 }
 
-/// What came with the last renewal of a broker.
+/// The data from a broker's last renewal.
 pub(super) struct Served {
     pub(super) outlet: Arc<dyn Outlet>,
-    /// `host:port` at which other broker nodes reach it; empty: nowhere.
+    /// The broker's mesh address as `host:port`, or empty if it has none.
     pub(super) address: String,
     /// Broker nodes that it has no link to.
     pub(super) no_link_to: Vec<u64>,

@@ -1,4 +1,4 @@
-//! The leases for administrators, and which brokers can be reached.
+//! The lease status for administrators, and the mesh addresses of brokers.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use tonic::Status;
 use super::keeper::{LeaseKeeper, not_leading};
 use super::{moment, wall_at};
 
-/// A broker that is gone is given this time to renew its lease after all: a new leader has just begun to hear of it.
+/// The extra time that an absent broker gets to renew its lease, because a new leader may not have heard from
+/// it yet.
 const ABSENT_AFTER: Duration = Duration::from_secs(2);
 
 impl LeaseKeeper {
-    /// The brokers as the leader sees them. Fails where this replica does not lead.
+    /// Returns the leader's lease status of each broker. Fails if this replica is not the leader.
     pub(crate) fn status(&self) -> Result<Vec<BrokerLease>, Status> {
         let (now, wall) = (moment(), self.clock.now().0);
         self.with(|account| {
@@ -35,8 +36,8 @@ impl LeaseKeeper {
         })?
     }
 
-    /// Where other broker nodes reach each broker; `None`: nowhere. Those of which the leader knows nothing yet are left out,
-    /// so all are where this replica does not lead.
+    /// Returns each broker's mesh address, or `None` if it has none. Brokers that the leader has not heard
+    /// from yet are omitted, so the map is empty on a follower.
     pub(crate) fn addresses(&self) -> Result<BTreeMap<NodeId, Option<String>>, Status> {
         self.with(|account| {
             if !account.leases.settled() {
@@ -51,7 +52,7 @@ impl LeaseKeeper {
         })
     }
 
-    /// Returns when a broker is reached elsewhere than before.
+    /// Waits until a broker's mesh address changes.
     pub(crate) async fn address_moved(&self) {
         self.moved.notified().await;
     }

@@ -1,5 +1,7 @@
-//! What other replicas ask of the groups of this one. Both groups are reached at one address, by the same service: calls to
-//! "messages" name a host of their own, by which they come to its threads before anybody has read them.
+//! Routes Raft calls from other replicas to the right group.
+//!
+//! Both groups share one address and one service. Calls to the message log name a dedicated host, so they can
+//! be moved to its threads before they are decoded.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -19,12 +21,12 @@ use tower::Service;
 use super::Messages;
 use crate::plane::Plane;
 
-/// The host that calls to the group name. Nobody's can be called so (RFC 6761).
+/// The host of calls to the message log. No real host can have this name (RFC 6761).
 pub(crate) const HOST: &str = "messages.invalid";
 
 type Answer = Result<Response<Body>, Infallible>;
 
-/// The service `Raft` of both groups.
+/// The `Raft` service of both groups.
 #[derive(Clone)]
 pub(crate) struct Calls {
     credentials: RaftServer<RaftService>,
@@ -59,7 +61,7 @@ impl Service<Request<Body>> for Calls {
             return Box::pin(ready(Ok(status.into_http())));
         };
         let answer = hosted.workers.handle().spawn(hosted.service.clone().call(request));
-        // The caller may give up.
+        // Abort the task if the caller cancels.
         let answer = AbortOnDropHandle::new(answer);
         Box::pin(async move {
             let ended = |_| Ok(Status::unavailable("this replica is shutting down").into_http());

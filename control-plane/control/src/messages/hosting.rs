@@ -1,4 +1,5 @@
-//! Driver: runs the message log on this replica as soon as the cluster uses it, and restarts it for a recovery.
+//! Driver: runs the message log on this replica as soon as the cluster uses it, and restarts it for a
+//! recovery.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -22,11 +23,12 @@ use crate::survey::Respondent;
 
 /// The delay between attempts to bootstrap the log.
 const RETRY: Duration = Duration::from_millis(500);
-/// A recovered log continues at cluster time multiplied by this. No log grows that fast, so positions never go backwards, even
-/// if every copy of the previous log is lost.
+/// A recovered log continues at cluster time multiplied by this. No log grows that fast, so positions never
+/// go backwards, even if every copy of the previous log is lost.
 pub(crate) const INDEXES_PER_MS: u64 = 64;
 
-/// Runs until `stop`. `nodes` changes with the setting `sessions`, with `FoundMessages` and with the node rows.
+/// Runs until `stop`. `nodes` changes with the setting `sessions`, with `FoundMessages` and with the node
+/// rows.
 pub(crate) async fn keep(plane: Arc<Plane>, mut nodes: watch::Receiver<u64>, stop: CancellationToken) {
     let Some(founder) = stop.run_until_cancelled(founder(&plane, &mut nodes)).await else { return };
     let mut recovery = plane.messages.recovery.subscribe();
@@ -66,7 +68,7 @@ async fn host(
     let Hosted { group, machine, workers, .. } = &*hosted;
     let backing = Backing { group: group.clone(), machine: Arc::clone(machine), plane: Arc::clone(plane) };
     let leads = workers.handle().spawn(desk::keep(Arc::new(backing), arrivals, stop.clone()));
-    // It holds the plane, and with it the threads on which it runs.
+    // The task holds the plane, and through it the runtime that it runs on, so it must be aborted.
     let leads = AbortOnDropHandle::new(leads);
     let group = group.clone();
     drop(hosted);
@@ -79,7 +81,7 @@ async fn host(
     }
 }
 
-/// Waits until the log of credentials says who begins the group.
+/// Waits until the credential log names the replica that bootstraps the message log.
 async fn founder(plane: &Plane, nodes: &mut watch::Receiver<u64>) -> NodeId {
     let mut leadership = plane.group.leadership();
     loop {
@@ -97,13 +99,14 @@ async fn founder(plane: &Plane, nodes: &mut watch::Receiver<u64>) -> NodeId {
             () = sleep(RETRY), if has_failed => Ok(()),
         };
         if changed.is_err() {
-            // The group of credentials has stopped.
+            // The credentials group has stopped.
             std::future::pending::<()>().await;
         }
     }
 }
 
-/// Who begins the group. Where the setting `sessions` asks for it and nobody is named, the leader of credentials names itself.
+/// Returns the replica that bootstraps the message log. If the `sessions` setting requires the log and no
+/// replica is named yet, the leader of the credentials group names itself.
 async fn look_for_founder(plane: &Plane) -> Result<Option<NodeId>, Error> {
     let (founder, sessions) = {
         let state = plane.stale_read()?;
@@ -121,7 +124,8 @@ async fn look_for_founder(plane: &Plane) -> Result<Option<NodeId>, Error> {
 /// Bootstraps the log if this replica is its founder, and the log does not exist yet.
 async fn bootstrap(plane: &Plane, group: &Group<MessageLog>, founder: NodeId) -> Result<(), Error> {
     while founder.0 == group.status().node && !group.is_initialized() {
-        // An empty founder does not prove that there is no log: it may have lost its store, or missed a recovery.
+        // An empty founder does not prove that there is no log: it may have lost its store, or missed a
+        // recovery.
         let replicas = plane.survey().await?.messages.map(|log| log.replicas).unwrap_or_default();
         if replicas.iter().any(Respondent::has_copy) {
             break;
@@ -139,9 +143,11 @@ async fn bootstrap(plane: &Plane, group: &Group<MessageLog>, founder: NodeId) ->
 }
 
 impl Messages {
-    /// Opens the store and starts the group. The replica votes only after the data directory has recorded the store.
+    /// Opens the store and starts the group. The replica votes only after the data directory has recorded the
+    /// store.
     ///
-    /// With `recovery`, this replica first becomes the only member, and the log continues after that term and index.
+    /// With `recovery`, this replica first becomes the only member, and the log continues after that term and
+    /// index.
     async fn open(
         &self,
         budget: Budget,
@@ -180,7 +186,7 @@ impl Messages {
     }
 }
 
-/// As the group itself would have put it.
+/// Converts a startup error to the fault that the group would have reported.
 fn fault(error: Error) -> Fault {
     match error {
         Error::Consensus(fault) => fault,

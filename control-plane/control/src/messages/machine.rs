@@ -1,4 +1,4 @@
-//! The machine of the group: the domain of messages, and who follows what it does.
+//! The state machine of the message log, and the subscription to its effects.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -7,24 +7,25 @@ use revoq_rows::{ReadError, Reader};
 use revoq_shard::Effect;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// What the group has applied: up to an index, with the effects of the entries on the way that have any.
+/// The applied index, and the effects of the newly applied entries that have any.
 #[derive(Debug)]
 pub(crate) struct Published {
     pub(crate) applied: u64,
     pub(crate) entries: Vec<(u64, Vec<Effect>)>,
 }
 
-/// The machine of the group "messages".
+/// The state machine of the message log.
 #[derive(Default)]
 pub struct MessageLog {
     follower: Mutex<Option<UnboundedSender<Published>>>,
 }
 
 impl MessageLog {
-    /// Gives everything that is applied from now on, instead of to whoever had it before. It ends when the state is replaced as a
-    /// whole: then something was missed.
+    /// Subscribes to everything applied from now on, replacing the previous subscriber. The channel closes
+    /// when a snapshot replaces the state, because effects were then missed.
     ///
-    /// Nothing bounds what waits, because the one who follows also proposes: while it does not read, nothing new comes.
+    /// The channel is unbounded because the subscriber is also the proposer: while it does not read, it
+    /// proposes nothing new.
     pub(crate) fn subscribe(&self) -> UnboundedReceiver<Published> {
         let (sender, receiver) = unbounded_channel();
         *self.follower.lock() = Some(sender);

@@ -1,13 +1,13 @@
-//! The replicated group "messages", beside "credentials": kept sessions, their queues, retained messages and wills.
+//! The message log: a second Raft group for persistent sessions, their queues, retained messages and wills.
 //!
 //! ```text
-//!   FoundMessages in the log of credentials ─▶ hosting::keep ─┬─▶ store in `messages/`, threads and connections of its own
-//!                                                             ├─▶ on one replica: the group begins
-//!                                                             └─▶ on its leader: the others are added
+//!   FoundMessages in the credential log ─────▶ hosting::keep ─┬─▶ own store, threads and connections
+//!                                                             ├─▶ on one replica: bootstrap the group
+//!                                                             └─▶ on its leader: add the other replicas
 //! ```
 //!
-//! A cluster has the group once the setting `sessions` has asked for it. Nothing that happens to it delays credentials, except that a replica ends
-//! when either of its groups has stopped by a fault.
+//! A cluster has this group once the `sessions` setting has required it. Its store is in `messages/`. It
+//! never delays credentials, except that a replica exits when a fault stops either group.
 
 mod calls;
 mod desk;
@@ -40,32 +40,33 @@ pub use machine::MessageLog;
 pub(crate) use service::MessagesService;
 use workers::Workers;
 
-/// The group among the groups of a process.
+/// The ID of the message log among the Raft groups of a process.
 pub(crate) const GROUP: u32 = 1;
-/// How long a stop waits for the last call to let go of the state.
+/// How long shutdown waits for the last call to release the store.
 const RELEASE: Duration = Duration::from_secs(5);
 
-/// The part that a replica has in the group.
+/// This replica's part in the message log.
 pub(crate) struct Messages {
     config: Config,
     data: DataFolder,
     dial: Arc<dyn Dial>,
     credentials: Group<Credentials>,
     hosting: watch::Sender<Hosting>,
-    /// A change requests a forced recovery in a term after this one. It is set at startup after `cluster force-recover`.
+    /// A change requests a forced recovery in a term after this one. It is set at startup after `cluster
+    /// force-recover`.
     recovery: watch::Sender<Option<u64>>,
 }
 
 #[derive(Clone)]
 enum Hosting {
-    /// The cluster has no such group, or this replica does not know yet, or it has been shut down.
+    /// The cluster has no message log, this replica does not know of it yet, or it was shut down.
     Absent,
     Running(Arc<Hosted>),
-    /// It could not be started.
+    /// The group could not be started.
     Failed(Fault),
 }
 
-/// The group while it runs.
+/// The running group.
 struct Hosted {
     group: Group<MessageLog>,
     machine: Arc<MessageLog>,
@@ -73,12 +74,13 @@ struct Hosted {
     reception: Reception,
     store: Store,
     workers: Workers,
-    /// It was seen to be founded, which does not change any more.
+    /// Caches that the bootstrap is complete, which is permanent.
     is_founded: AtomicBool,
 }
 
 impl Messages {
-    /// `config` is that of the other group. Nothing is opened before the cluster uses this one.
+    /// `config` is the configuration of the credentials group. Nothing is opened until the cluster uses the
+    /// message log.
     pub(crate) fn new(
         config: Config,
         data: DataFolder,
@@ -102,12 +104,12 @@ impl Messages {
         self.hosted().map(|hosted| hosted.group.clone())
     }
 
-    /// Where the streams of broker nodes come in.
+    /// Returns the handle that accepts the streams of broker nodes.
     fn reception(&self) -> Result<Reception, Error> {
         Ok(self.hosted().ok_or_else(absent)?.reception.clone())
     }
 
-    /// How this replica stands in the group.
+    /// Returns this replica's status in the group.
     pub(crate) fn status(&self) -> Option<Status> {
         self.hosted().map(|hosted| hosted.group.status())
     }
@@ -115,7 +117,7 @@ impl Messages {
     /// The group, if it may serve broker nodes.
     ///
     /// # Errors
-    /// The cluster has no such group, or it is still being founded.
+    /// The cluster has no message log, or it is still being bootstrapped.
     pub(crate) fn serving(&self) -> Result<Group<MessageLog>, Error> {
         let hosted = self.hosted().ok_or_else(absent)?;
         if !hosted.is_founded.load(Ordering::Relaxed) {
@@ -128,8 +130,9 @@ impl Messages {
         Ok(hosted.group.clone())
     }
 
-    /// Founded is the group when a majority of the replicas that have rows votes in it: with fewer voters, what it acknowledges
-    /// could be lost with one disk. Where it holds something it has served, and goes on also while new replicas join.
+    /// Returns whether the bootstrap is complete: a majority of the replicas with rows are voters. With fewer
+    /// voters, one disk failure could lose acknowledged data. A log that holds data has already served, and
+    /// keeps serving while new replicas join.
     fn is_founded(&self, group: &Group<MessageLog>) -> Result<bool, Error> {
         if !group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
             return Ok(true);
@@ -141,7 +144,7 @@ impl Messages {
         Ok(2 * replicas.iter().filter(|replica| votes(replica.id.0)).count() > replicas.len())
     }
 
-    /// Why the group stopped by itself, or could not be started.
+    /// Returns the fault that stopped the group or prevented its start.
     pub(crate) fn fault(&self) -> Option<Fault> {
         match &*self.hosting.borrow() {
             Hosting::Running(hosted) => hosted.group.fault(),
@@ -150,7 +153,8 @@ impl Messages {
         }
     }
 
-    /// Waits until the group has stopped, or could not be started, and returns why. A stop for a recovery does not count.
+    /// Waits until the group has stopped, or could not be started, and returns why. A stop for a recovery
+    /// does not count.
     pub(crate) async fn stopped(&self) -> Fault {
         let mut hosting = self.hosting.subscribe();
         loop {
@@ -172,8 +176,8 @@ impl Messages {
         10 * self.config.election_max
     }
 
-    /// Restarts the log with this replica as its only member, in a term after `term`. The caller must have established that
-    /// the log has no quorum and that no replica has a more complete copy.
+    /// Restarts the log with this replica as its only member, in a term after `term`. The caller must have
+    /// established that the log has no quorum and that no replica has a more complete copy.
     pub(crate) async fn recover(&self, term: u64) -> Result<(), Error> {
         let mut hosting = self.hosting.subscribe();
         let before = Arc::downgrade(&self.hosted().ok_or_else(absent)?);
@@ -194,11 +198,12 @@ impl Messages {
         }
     }
 
-    /// Closes the store, once [`keep`] no longer uses it. It may have started the group after [`Messages::shutdown`].
+    /// Closes the store, once [`keep`] no longer uses it. It may have started the group after
+    /// [`Messages::shutdown`].
     pub(crate) async fn release(&self) {
         let Hosting::Running(hosted) = self.hosting.send_replace(Hosting::Absent) else { return };
         hosted.group.shutdown().await;
-        // With the calls that are under way.
+        // This also cancels the calls in flight.
         hosted.workers.end();
         let store = hosted.store.clone();
         drop(hosted);

@@ -1,14 +1,15 @@
-//! Threads of the group's own: applying an entry may hold one for tens of milliseconds, and credentials must not wait for that.
+//! Dedicated threads for the message log. Applying an entry can block one for tens of milliseconds, which
+//! must not delay credentials.
 
 use std::io;
 
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// One that applies, and one that goes on talking to the other replicas.
+/// One thread applies entries while the other communicates with the other replicas.
 const THREADS: usize = 2;
 
-/// A runtime that can be ended, and dropped, from within another one.
+/// A runtime that can be shut down and dropped from within another runtime.
 pub(super) struct Workers {
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
@@ -25,7 +26,7 @@ impl Workers {
         &self.handle
     }
 
-    /// Drops every task at its next step.
+    /// Cancels every task at its next await point.
     pub(super) fn end(&self) {
         if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_background();

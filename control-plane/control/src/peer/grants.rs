@@ -1,4 +1,4 @@
-//! Grants that wait for the stream to the replica that serves the broker.
+//! Grants queued for the stream to the replica that serves the broker.
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 
 use crate::lease::Outlet;
 
-/// The latest grant of each node: a later one covers those before it.
+/// The latest grant of each node, which supersedes earlier ones.
 #[derive(Debug, Default)]
 pub(crate) struct Grants {
     waiting: Mutex<HashMap<u64, Grant>>,

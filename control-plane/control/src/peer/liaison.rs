@@ -1,4 +1,4 @@
-//! Between the brokers that this replica serves and the leader.
+//! Relays between this replica's brokers and the leader.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::counts::{Counts, Limit};
 use crate::lease::{LeaseKeeper, Outlet};
 use crate::watch::Watchers;
 
-/// Between two attempts to reach the leader: doubled from the first to the last.
+/// The delay between attempts to reach the leader doubles from the first to the last.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_LAST: Duration = Duration::from_secs(1);
 
@@ -31,12 +31,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 enum Mode {
     /// This replica leads: messages go straight to its keeper.
     Local,
-    /// Messages wait for the stream to the leader. Each stream has a box of its own, so that one that dies takes
-    /// nothing that the next should send.
+    /// Messages are queued for the stream to the leader. Each stream has its own queue, so that a failing
+    /// stream cannot consume the messages of its successor.
     Remote(Arc<Outbox>),
 }
 
-/// Passes on what brokers say to the leader, wherever it is, and its grants to them.
+/// Forwards the messages of brokers to the current leader, and the leader's grants to the brokers.
 pub(crate) struct Liaison {
     keeper: Arc<LeaseKeeper>,
     watchers: Arc<Watchers>,
@@ -56,7 +56,7 @@ impl Liaison {
         self.keeper.lease()
     }
 
-    /// To the leader, at once.
+    /// Forwards a message to the leader without blocking.
     pub(crate) fn send(&self, message: PeerMessage) {
         match &*self.mode.read() {
             Mode::Local => self.tell_keeper([message]),
@@ -70,7 +70,7 @@ impl Liaison {
 
     fn tell_keeper(&self, messages: impl IntoIterator<Item = PeerMessage>) {
         if let Err(status) = self.keeper.receive(messages.into_iter().map(Ok), &self.outlet) {
-            // The next leader is told again.
+            // The message is resent to the next leader.
             debug!(reason = status.message(), "a broker's message found no leader");
         }
     }
@@ -86,7 +86,7 @@ impl Liaison {
             () = self.follow_all(leadership, &peers) => {}
             () = stop.cancelled() => {}
         }
-        // Fences that are still open here go on elsewhere.
+        // Open fences continue at another replica.
         self.keeper.deposed();
     }
 
@@ -96,7 +96,7 @@ impl Liaison {
             let now = leadership.borrow_and_update().clone();
             let work = self.follow(&now, peers);
             tokio::select! {
-                // Whatever changed, begin anew: the stream to an old leader is dropped with `work`.
+                // Restart on any change. Dropping `work` closes the stream to the old leader.
                 changed = changed(&mut leadership, &now) => {
                     if changed.is_err() {
                         return;
@@ -113,7 +113,8 @@ impl Liaison {
         }
     }
 
-    /// Serves one leadership; returns why the stream to the leader ended, never where there is none.
+    /// Relays for one leadership, and returns why the stream to the leader ended. Never returns if there is
+    /// no such stream.
     async fn follow(&self, leadership: &Leadership, peers: &Peers) -> Status {
         if leadership.is_leader {
             self.lead(leadership.term);
@@ -135,7 +136,7 @@ impl Liaison {
         info!(term, "this replica leads");
         self.keeper.elected(term);
         *self.mode.write() = Mode::Local;
-        // What was said before the mode changed is in the watchers; what is said after goes to the keeper.
+        // Messages from before the mode change are recorded in the watchers. Later ones go to the keeper.
         self.tell_keeper(self.standing());
     }
 
@@ -156,7 +157,7 @@ impl Liaison {
         Ok(())
     }
 
-    /// All that a leader who knows nothing must be told, acks first.
+    /// Returns the state that a new leader must be sent, with each broker's acknowledgement first.
     fn standing(&self) -> Vec<PeerMessage> {
         let message = |message| PeerMessage { message: Some(message) };
         let mut messages = Vec::new();
@@ -169,7 +170,7 @@ impl Liaison {
     }
 }
 
-/// Waits until who leads, or in which term, is another than in `now`.
+/// Waits until the leader or the term differs from `now`.
 async fn changed(
     leadership: &mut watch::Receiver<Leadership>,
     now: &Leadership,

@@ -1,8 +1,8 @@
-//! Replica to replica: what they tell each other about brokers.
+//! Replica-to-replica communication about brokers.
 //!
-//! The leader keeps the leases. Each other replica holds one [`Liaison`] stream to it, on which it passes on what
-//! its brokers say and gets their grants. When the leadership moves it begins anew and tells the new leader all
-//! that the last one may have known.
+//! The leader tracks the leases. Every other replica holds one [`Liaison`] stream to it, which carries its
+//! brokers' messages and their grants. After a leader change, the replica opens a new stream and resends
+//! everything that the previous leader may have known.
 mod grants;
 mod liaison;
 mod outbox;

@@ -1,15 +1,15 @@
-//! Messages that wait for the stream to the leader.
+//! Messages queued for the stream to the leader.
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 use revoq_proto::v1::PeerMessage;
 use tokio::sync::Notify;
 
-/// Messages that wait at most. When there are more, all are dropped and the stream ends, to begin anew with what
-/// every broker said last.
+/// The maximum queue length. On overflow, all messages are dropped, and the stream restarts with the latest
+/// state of every broker.
 const WAITING_MAX: usize = 16_384;
 
-/// Messages that wait for the stream to the leader, of bounded number.
+/// A bounded queue of messages for the leader.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     state: Mutex<State>,
@@ -23,7 +23,8 @@ struct State {
 }
 
 impl Outbox {
-    /// False when this one found no room: then there is none for those before it nor after it either.
+    /// Returns `false` if this message overflows the queue, which drops it and all earlier and later
+    /// messages.
     pub(crate) fn push(&self, message: PeerMessage) -> bool {
         let mut state = self.state.lock();
         let overflows = state.waiting.len() == WAITING_MAX;
@@ -39,7 +40,7 @@ impl Outbox {
         !overflows
     }
 
-    /// The next message; `None` when some were dropped.
+    /// Returns the next message, or `None` after an overflow.
     pub(crate) async fn next(&self) -> Option<PeerMessage> {
         loop {
             {

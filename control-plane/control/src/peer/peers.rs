@@ -1,4 +1,4 @@
-//! The other replicas, as this one calls them.
+//! Clients for the other replicas.
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use revoq_proto::v1::peer_client::PeerClient;
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// Connections that are kept; more addresses than a cluster has replicas are those of the past.
+/// The maximum number of cached connections. It exceeds any cluster's size, so only stale addresses fill it.
 const CHANNELS_MAX: usize = 64;
 
-/// The other replicas, as this one calls them: a connection each, made at first use.
+/// Clients for the other replicas, with one lazily opened connection each.
 pub(crate) struct Peers {
     dial: Arc<dyn Dial>,
     channels: Mutex<HashMap<String, PeerClient<Channel>>>,

@@ -15,7 +15,8 @@ use super::grants::Grants;
 use crate::lease::{LeaseKeeper, Outlet};
 use crate::plane::Plane;
 
-/// Messages of another replica that are taken at once: its brokers acknowledge an event at nearly the same time.
+/// The maximum batch of messages from another replica. Its brokers acknowledge an event almost
+/// simultaneously.
 const HEARD_AT_ONCE: usize = 256;
 
 type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -26,7 +27,7 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
-    /// The service of this replica.
+    /// Creates the service of this replica.
     pub(crate) fn new(plane: Arc<Plane>) -> PeerService {
         PeerService { plane }
     }
@@ -133,7 +134,7 @@ impl Peer for PeerService {
     }
 }
 
-/// Takes what another replica says about its brokers, until either side ends it.
+/// Processes another replica's messages about its brokers, until either side ends the stream.
 async fn hear(
     keeper: Arc<LeaseKeeper>,
     messages: Streaming<v1::PeerMessage>,
@@ -166,7 +167,7 @@ struct Replies {
 }
 
 impl Replies {
-    /// The next grant; an error, once, when this replica has ceased to lead.
+    /// Returns the next grant, or a final error when this replica loses the leadership.
     async fn next(&mut self) -> Option<Result<v1::LeaderMessage, Status>> {
         if self.ended.is_cancelled() {
             return None;

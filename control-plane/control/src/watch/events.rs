@@ -1,4 +1,4 @@
-//! Events for people: `revoqctl watch`.
+//! The event stream for administrators: `revoqctl watch`.
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ struct Reader {
     ready: VecDeque<Arc<FeedEvent>>,
 }
 
-/// The events after a revision, for ever. Ends with `OUT_OF_RANGE` if some are gone.
+/// Streams the events after a revision indefinitely. Ends with `OUT_OF_RANGE` if some are unavailable.
 pub(crate) fn events(
     feed: Arc<Feed>,
     stored: Arc<dyn Stored>,

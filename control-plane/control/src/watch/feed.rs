@@ -1,4 +1,4 @@
-//! The ring of recent events, encoded once and shared by all who watch.
+//! The ring of recent events, encoded once and shared by all watchers.
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -8,16 +8,16 @@ use revoq_credentials::Event;
 use revoq_lease::Moment;
 use tokio::sync::watch;
 
-/// Encoded bytes that the ring holds at most.
+/// The maximum encoded size of the ring.
 pub(crate) const RING_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Events in one message to a broker.
+/// The maximum number of events in one message to a broker.
 pub(crate) const BATCH_EVENTS_MAX: usize = 256;
 
-/// Encoded bytes in one message to a broker, unless a single event has more.
+/// The maximum encoded size of one message to a broker, unless a single event is larger.
 pub(crate) const BATCH_BYTES_MAX: usize = 256 * 1024;
 
-/// An event larger than this goes out as a snapshot: it would not fit in a message.
+/// A larger event does not fit in a message, so a snapshot is sent instead.
 pub(crate) const EVENT_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// An event as it is handed to all watchers.
@@ -31,7 +31,7 @@ pub(crate) struct FeedEvent {
     pub(crate) wire: Option<Bytes>,
     /// When this replica began to apply it, which is just after it learned that it is committed.
     pub(crate) applied: Moment,
-    /// It changed the rows of nodes.
+    /// The event changed the node rows.
     pub(crate) nodes: bool,
 }
 
@@ -41,17 +41,17 @@ impl FeedEvent {
     }
 }
 
-/// What a cursor finds.
+/// The result of reading after a cursor.
 #[derive(Debug)]
 pub(crate) enum Read {
-    /// Events in order, and where the cursor stands after them.
+    /// Events in order, and the cursor after them.
     Events {
         /// At least one; each has its encoded form.
         events: Vec<Arc<FeedEvent>>,
         /// The cursor afterwards: the last event's revision, or beyond it if nothing follows.
         cursor: u64,
     },
-    /// Nothing happened up to this revision, where the cursor stands now.
+    /// There are no events up to the new cursor.
     Idle {
         /// The applied revision.
         cursor: u64,
@@ -60,7 +60,7 @@ pub(crate) enum Read {
     Oversized,
     /// The ring does not reach back to the cursor.
     Behind {
-        /// It holds everything after this revision.
+        /// The ring holds every event after this revision.
         floor: u64,
     },
 }
@@ -74,11 +74,11 @@ struct Ring {
     applied: u64,
 }
 
-/// So near to the end an event is found by looking back from there: those who watch have all but the last.
+/// How many events are scanned from the end before a binary search. Watchers usually lack only the last one.
 const NEAR: usize = 8;
 
 impl Ring {
-    /// The place of the first event after `revision`.
+    /// Returns the index of the first event after `revision`.
     fn after(&self, revision: u64) -> usize {
         let later = self.events.iter().rev().take(NEAR).take_while(|event| event.revision > revision).count();
         match later {
@@ -105,12 +105,12 @@ impl Default for Feed {
 }
 
 impl Feed {
-    /// An empty ring that holds so many events and bytes.
+    /// Creates an empty ring with these limits.
     pub(crate) fn new(events_max: usize, bytes_max: usize) -> Feed {
         Feed { ring: RwLock::default(), applied: watch::Sender::new(0), events_max, bytes_max }
     }
 
-    /// The state is applied up to `applied`; these are the events on the way. Wakes all who watch.
+    /// Appends the events up to the revision `applied`, and wakes all watchers.
     pub(crate) fn publish(&self, applied: u64, events: impl IntoIterator<Item = Arc<FeedEvent>>) {
         let mut ring = self.ring.write();
         for event in events {
@@ -127,18 +127,18 @@ impl Feed {
         self.applied.send_replace(applied);
     }
 
-    /// The state was replaced; what led to it is not known here.
+    /// Empties the ring after a snapshot has replaced the state, because the preceding events are unknown.
     pub(crate) fn restored(&self, applied: u64) {
         *self.ring.write() = Ring { floor: applied, applied, ..Ring::default() };
         self.applied.send_replace(applied);
     }
 
-    /// The applied revision, as it moves.
+    /// Subscribes to the applied revision.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// The applied revision now.
+    /// Returns the applied revision.
     pub(crate) fn revision(&self) -> u64 {
         self.ring.read().applied
     }
@@ -168,8 +168,8 @@ impl Feed {
         }
     }
 
-    /// The last revision up to `revision` that has an event, as far as the ring reaches back. Who has that one
-    /// has everything up to `revision`.
+    /// Returns the last revision up to `revision` that has an event, bounded by the ring's floor. A broker
+    /// that has reached it has every event up to `revision`.
     pub(crate) fn last_event(&self, revision: u64) -> u64 {
         let ring = self.ring.read();
         let next = ring.after(revision);

@@ -1,4 +1,4 @@
-//! What a broker says on its watch stream.
+//! The inbound side of a broker's watch stream.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ use super::outbound::Opening;
 use super::watcher::{ACK_CUTS_MAX, Watcher};
 use crate::counts::Limit;
 
-/// A stream must begin within this time.
+/// How long a broker may take to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads what a broker sends until its stream ends, one way or the other.
+/// Reads a broker's messages until either side ends the stream.
 ///
-/// `opened` is told how the stream begins; `gone` is cancelled when the outbound side is.
+/// `opened` receives the result of the hello. `gone` is cancelled when the outbound side is dropped.
 pub(crate) async fn inbound(
     links: Arc<Links>,
     node: NodeId,
@@ -118,7 +118,7 @@ fn hear(links: &Links, watcher: &Watcher, message: BrokerMessage) -> Result<(), 
         Some(Message::Tapped(tapped)) => links.taps.pass(watcher.node, tapped),
         Some(Message::Published(published)) => watcher.published(published),
         Some(Message::Hello(_)) => return Err(Status::invalid_argument("message: hello comes once, first")),
-        // Of a later version, perhaps.
+        // Possibly a message from a later release.
         None => debug!(node = watcher.node.0, "a message of an unknown kind"),
     }
     Ok(())

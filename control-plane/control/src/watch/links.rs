@@ -1,4 +1,4 @@
-//! What a watch stream needs of its replica.
+//! The dependencies of a watch stream.
 use std::sync::Arc;
 
 use revoq_consensus::Features;
@@ -17,7 +17,7 @@ use crate::counts::Counts;
 use crate::peer::Liaison;
 use crate::topics::Taps;
 
-/// Snapshots that are sent at the same time; further brokers wait. Each pins a state of the store.
+/// The maximum number of concurrent snapshots. Further brokers wait. Each snapshot pins a state of the store.
 pub(super) const SNAPSHOTS_MAX: usize = 32;
 
 /// The applied state of this replica.
@@ -29,14 +29,14 @@ pub(crate) trait Stored: Rows {
     /// A snapshot of the state as it is now.
     fn snapshot(&self) -> Result<Snapshot, crate::Error>;
 
-    /// Ticket keys as brokers get them.
+    /// Decrypts ticket keys for brokers.
     fn open(&self, sealed: &SealedTicketKeys) -> Option<v1::TicketKeys>;
 
-    /// An index such that everything that any broker can have seen by now is at or before it.
+    /// Returns an index at or after every revision that any broker can have seen.
     async fn barrier(&self) -> Result<u64, crate::Error>;
 }
 
-/// What a watch stream needs of its replica.
+/// The dependencies of a watch stream.
 pub(crate) struct Links {
     pub(crate) feed: Arc<Feed>,
     pub(crate) stored: Arc<dyn Stored>,
@@ -51,7 +51,8 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Keeps out a broker that lacks a feature in use: it would confirm what it does not do.
+    /// Rejects a broker that lacks a feature in use, because it would confirm changes that it does not
+    /// enforce.
     pub(super) fn admit(&self, known: &[String]) -> Result<(), Status> {
         let missing = self.features.missing(known);
         if missing.is_empty() {

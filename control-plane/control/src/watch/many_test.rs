@@ -1,4 +1,4 @@
-//! Many watchers of one replica: each sees everything once, and slow ones are no burden to the others.
+//! Many watchers of one replica: each sees every event once, and slow ones do not delay the others.
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,8 @@ use super::links::SNAPSHOTS_MAX;
 use super::rig::{Broker, Rig};
 use super::snapshot::tests::state;
 
-/// Reads until an event of this revision came: every revision that it was told of as an event, and its snapshots.
+/// Reads until the event at revision `last`. Returns the revisions of all events, and the number of
+/// snapshots.
 async fn read_to(broker: &mut Broker, last: u64) -> (Vec<u64>, usize) {
     let (mut seen, mut snapshots) = (Vec::new(), 0);
     while seen.last() != Some(&last) {
@@ -35,7 +36,7 @@ async fn each_of_many_sees_each_event_once_and_in_order() {
     for node in 0..BROKERS {
         let mut broker = rig.broker_of(NodeId(1_000 + node), 1, 10).await;
         readers.spawn(async move {
-            // Some read at once, others when the ring has forgotten what comes next.
+            // Some read immediately, others after their next event has left the ring.
             tokio::time::sleep(Duration::from_millis(node % 50)).await;
             read_to(&mut broker, 210).await
         });
@@ -80,7 +81,7 @@ async fn a_resume_point_older_than_what_is_kept_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_that_nobody_takes_do_not_keep_others_waiting() {
-    // More than one chunk, so that a broker that takes the first has not taken all.
+    // More than one chunk, so that a broker that reads the first still holds its permit.
     static STATE: LazyLock<MemoryStore> = LazyLock::new(|| state(2_500));
     LazyLock::force(&STATE);
     let rig = Rig::of_state(Some(|| STATE.clone()));

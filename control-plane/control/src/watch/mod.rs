@@ -1,9 +1,9 @@
-//! The watch: what brokers know, and how they learn it.
+//! The watch: streams the credential state to brokers.
 //!
 //! Each replica serves its brokers from its own applied state. [`Feed`] is a bounded ring of events, encoded
-//! once and shared; a watcher is a cursor into it, not a queue. A watcher whose cursor has left the ring reads
-//! the stored change rows; one that is older than those, or meets an event too large for a message, is given a
-//! fresh snapshot. So a broker that reads slowly costs a cursor and one message, whatever happens meanwhile.
+//! once and shared; a watcher is a cursor into it, not a queue. A watcher whose cursor has left the ring
+//! reads the stored change rows. If those are compacted, or an event is too large for a message, it gets a
+//! fresh snapshot. A slow broker therefore never costs more than a cursor and one message.
 //!
 //! ```text
 //!   Machine::publish ──▶ Feed ──▶ outbound (one a broker) ──▶ broker

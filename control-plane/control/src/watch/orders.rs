@@ -1,4 +1,4 @@
-//! What a broker is told to do about messages, until it is sent; and what it has not answered.
+//! Tap and publish requests to a broker that are unsent or await a response.
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use revoq_proto::v1::PublishRequest;
@@ -6,12 +6,12 @@ use revoq_proto::v1::broker_message::Published;
 use revoq_proto::v1::control_message::{Message, Publish, Tap};
 use tokio::sync::oneshot;
 
-/// Messages that one broker is to publish at the same time.
+/// The maximum number of outstanding publish requests per broker.
 const PUBLISHES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Orders {
-    /// By their numbers: an order that was not sent yet makes way for the next one of its tap.
+    /// Unsent requests by tap number. A newer request replaces an unsent one for the same tap.
     taps: BTreeMap<u64, Tap>,
     last: u64,
     unsent: VecDeque<Publish>,
@@ -23,7 +23,7 @@ impl Orders {
         self.taps.insert(order.tap, order);
     }
 
-    /// `None` if it has too many to publish already.
+    /// Returns `None` if too many publish requests are outstanding.
     pub(crate) fn publish(&mut self, message: PublishRequest) -> Option<oneshot::Receiver<Published>> {
         self.open.retain(|_, open| !open.is_closed());
         if self.open.len() >= PUBLISHES_MAX {
@@ -36,7 +36,7 @@ impl Orders {
         Some(told)
     }
 
-    /// The next one to send. A message for which nobody waits any more is not published.
+    /// Returns the next request to send. A message whose caller has given up is not published.
     pub(crate) fn next(&mut self) -> Option<Message> {
         if let Some((_, tap)) = self.taps.pop_first() {
             return Some(Message::Tap(tap));
@@ -51,7 +51,7 @@ impl Orders {
 
     pub(crate) fn published(&mut self, answer: Published) {
         if let Some(open) = self.open.remove(&answer.publish) {
-            // Nobody may wait any more.
+            // The receiver may have been dropped.
             _ = open.send(answer);
         }
     }

@@ -1,4 +1,4 @@
-//! What a broker is sent on its watch stream.
+//! The outbound side of a broker's watch stream.
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,24 +20,24 @@ use super::watcher::{Sending, Watcher};
 use crate::counts::{Limit, Resync};
 use crate::status::status;
 
-/// A broker that only sees revisions pass learns of them this late: its resume point keeps up.
+/// The delay before revisions without events are reported, which keeps the broker's resume point current.
 const PROGRESS: Duration = Duration::from_secs(1);
 
-/// A node that was removed has this long to acknowledge that before its stream ends.
+/// How long a removed node has to acknowledge its removal before its stream is closed.
 const REMOVED_LINGER: Duration = Duration::from_secs(2);
 
-/// How long a resume point ahead of this replica is looked into before it is taken as given.
+/// How long to spend verifying a resume point that is ahead of this replica before accepting it.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How a stream begins.
+/// The initial state of a stream.
 #[derive(Debug)]
 pub(crate) struct Opening {
     pub(crate) watcher: Arc<Watcher>,
-    /// What the broker has already; 0: nothing.
+    /// The broker's revision, or 0 if it has no view.
     pub(crate) revision: u64,
 }
 
-/// The messages to one broker. `guard` tells the inbound side when this is dropped.
+/// Returns the stream of messages to one broker. `guard` notifies the inbound side when it is dropped.
 pub(crate) fn outbound(
     links: Arc<Links>,
     opening: oneshot::Receiver<Result<Opening, Status>>,
@@ -75,14 +75,14 @@ struct Outbound {
     cursor: u64,
     /// The broker knows that it has everything up to here.
     told: u64,
-    /// When the broker is to be told how far `cursor` is beyond `told`, where it is.
+    /// When to send a progress frame, if `cursor` is ahead of `told`.
     progress_due: Option<Instant>,
-    /// Wakes at `progress_due`, or when a node that was removed has had its time.
+    /// Fires at `progress_due`, or at the deadline of a removed node.
     timer: Pin<Box<Sleep>>,
     wants_snapshot: Option<Resync>,
-    /// A grant whose progress frame is out.
+    /// A grant whose progress frame has been sent.
     granted: Option<leader_message::Grant>,
-    /// This node was removed at a revision; the stream ends then, at the latest.
+    /// The revision that removed this node, and the deadline for closing the stream.
     removed: Option<(u64, Instant)>,
     _guard: DropGuard,
 }
@@ -119,7 +119,7 @@ impl Outbound {
             if let Some(why) = self.wants_snapshot {
                 self.begin_snapshot(why).await?;
             }
-            // Marked as seen before it is read: what comes meanwhile wakes us again.
+            // Mark as seen before reading, so that a concurrent change wakes this task again.
             self.applied.mark_unchanged();
             if let Some(message) = self.ready()? {
                 self.watcher.taken();
@@ -138,10 +138,10 @@ impl Outbound {
     async fn wait(&mut self) {
         let behind = self.told < self.cursor;
         self.progress_due = behind.then(|| self.progress_due.unwrap_or_else(|| Instant::now() + PROGRESS));
-        // Of a node that was removed, its ack is looked for as well, which wakes nobody.
+        // The acknowledgement of a removed node does not wake this task, so poll for it.
         let removed = self.removed.map(|(_, end)| end.min(Instant::now() + PROGRESS));
         let due = self.progress_due.into_iter().chain(removed).min();
-        // It stays set where it is right: setting it costs more than what else there is to wait for.
+        // Reset the timer only if the deadline changed, because that costs more than the rest of the wait.
         if let Some(due) = due.filter(|due| *due != self.timer.deadline()) {
             self.timer.as_mut().reset(due);
         }
@@ -157,7 +157,7 @@ impl Outbound {
         self.links.counts.limit(Limit::Snapshots, usize::from(waits));
         let permit = tokio::select! {
             permit = Arc::clone(&self.links.snapshots).acquire_owned() => permit,
-            // The reason is found where it is looked for next.
+            // The caller picks up the close reason next.
             () = self.watcher.closed.cancelled() => return Ok(()),
         };
         let permit = permit.map_err(|_| Status::unavailable("this replica is shutting down"))?;
@@ -168,12 +168,12 @@ impl Outbound {
         Ok(())
     }
 
-    /// What can be sent now.
+    /// Returns the next message that can be sent now.
     fn ready(&mut self) -> Result<Option<Message>, Status> {
         if let Some(message) = self.next_chunk()? {
             return Ok(Some(message));
         }
-        // Closing takes a snapshot away: nothing that builds on it may follow.
+        // Closing discards a snapshot in progress, so nothing that depends on it may follow.
         if let Some(reason) = self.watcher.reason() {
             return Err(reason);
         }
@@ -186,7 +186,7 @@ impl Outbound {
         if let Some(message) = self.next_events()? {
             return Ok(Some(message));
         }
-        // Behind the events, which cut sessions.
+        // Orders come after events, because events cut sessions.
         if let Some(order) = self.watcher.next_order() {
             return Ok(Some(order));
         }
@@ -199,7 +199,7 @@ impl Outbound {
         let Some(sending) = held.as_mut() else { return Ok(None) };
         let stored = Arc::clone(&self.links.stored);
         let chunk = sending.snapshot.next_chunk(&mut |sealed| stored.open(sealed)).map_err(status)?;
-        // With the last chunk the permit is free, however long the broker takes to read it.
+        // The last chunk releases the permit, however long the broker takes to read it.
         if chunk.as_ref().is_none_or(|chunk| chunk.last) {
             self.cursor = sending.snapshot.revision();
             self.told = self.cursor;
@@ -208,8 +208,8 @@ impl Outbound {
         Ok(chunk.map(Message::Snapshot))
     }
 
-    /// A grant whose events are all sent, after a frame that tells the broker where it stands: the ack of that
-    /// frame shows a leader that the broker lives.
+    /// Returns a grant whose events have all been sent, preceded by a progress frame if necessary. The
+    /// acknowledgement of that frame shows a leader that the broker is alive.
     fn next_grant(&mut self) -> Option<Message> {
         if self.granted.is_none() {
             self.granted = self.watcher.next_grant(self.cursor);
@@ -269,9 +269,9 @@ impl Outbound {
     }
 }
 
-/// Whether a resume point is one that this cluster never reached: the broker's view is of a history that was
-/// lost, and it must begin anew. Where nobody can tell, the point is taken as given: nothing is sent and nothing
-/// is granted before this replica has come as far.
+/// Returns whether this cluster never reached a resume point. The broker's view then belongs to a lost
+/// history and must be replaced. If that cannot be determined, the resume point is accepted, and nothing is
+/// sent or granted until this replica reaches it.
 async fn from_another_history(links: &Links, revision: u64) -> bool {
     match timeout(BARRIER_TIMEOUT, links.stored.barrier()).await {
         Ok(Ok(index)) => revision > index,

@@ -1,4 +1,4 @@
-//! Brokers that say nothing, or do not read, are cut off.
+//! Disconnects brokers that are silent or do not read.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use super::watcher::Watcher;
 use crate::counts::CutOff;
 use crate::lease::moment;
 
-/// A broker renews thrice in a lease; one that was silent for a lease and this time beyond is taken for gone.
+/// A broker renews three times per lease. One that is silent for a lease plus this time is presumed dead.
 const SILENCE: Duration = Duration::from_secs(10);
 
-/// A broker that takes no message for so long while there are some is cut off, to come back and resync.
+/// A broker that reads no pending message for this long is disconnected, so that it reconnects and resyncs.
 const STALL: Duration = Duration::from_secs(30);
 
-/// One that is being sent a snapshot has this long: its permit is one that others wait for.
+/// The corresponding timeout during a snapshot, whose permit other brokers are waiting for.
 const STALL_SNAPSHOT: Duration = Duration::from_secs(5);
 
-/// How often silence and stalls are looked at.
+/// How often silence and stalls are checked.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Looks at all brokers until `stop`: one timer for all of them costs less than one for each.
+/// Checks all brokers until `stop`. One shared timer is cheaper than one per broker.
 pub(crate) async fn patience(links: Arc<Links>, stop: CancellationToken) {
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -34,7 +34,8 @@ pub(crate) async fn patience(links: Arc<Links>, stop: CancellationToken) {
             () = stop.cancelled() => return,
         }
         let (now, lease) = (moment(), links.liaison.lease());
-        // Until all are cut off: who has waited for one of them finds none half way.
+        // Hold the permits until all streams are closed, so that a broker waiting for one sees no partial
+        // result.
         let mut permits = Vec::new();
         for watcher in links.watchers.all() {
             if let Some((why, status)) = over(&watcher, now, lease) {
@@ -45,7 +46,7 @@ pub(crate) async fn patience(links: Arc<Links>, stop: CancellationToken) {
     }
 }
 
-/// Why the patience with a broker is over.
+/// Returns why a broker must be disconnected, if it must.
 fn over(watcher: &Watcher, now: Moment, lease: Duration) -> Option<(CutOff, Status)> {
     if watcher.silent(now) > lease + SILENCE {
         let status = Status::deadline_exceeded("nothing was heard from the broker for a lease");

@@ -1,4 +1,4 @@
-//! Questions to a broker about its sessions, and the answers as they come in.
+//! Session queries to a broker, and the assembly of their responses.
 use std::collections::{HashMap, VecDeque};
 
 use revoq_proto::v1;
@@ -6,24 +6,24 @@ use revoq_proto::v1::broker_message::SessionsReply;
 use revoq_proto::v1::control_message::SessionsQuery;
 use tokio::sync::oneshot;
 
-/// Questions to one broker that are open at the same time.
+/// The maximum number of outstanding queries per broker.
 const QUERIES_MAX: usize = 64;
 
-/// Sessions in one broker's answer; a broker that sends more is cut short.
+/// The maximum number of sessions in one broker's response. The rest are dropped.
 pub(crate) const ANSWER_SESSIONS_MAX: usize = 100_000;
 
-/// A broker's answer, complete.
+/// A broker's complete response.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Answer {
-    /// How many sessions it means.
+    /// The number of matching sessions.
     pub(crate) count: u64,
-    /// Those that were asked for.
+    /// The requested sessions.
     pub(crate) sessions: Vec<v1::Session>,
-    /// How many are kept for clients that are away, ...
+    /// The number of persistent sessions of offline clients.
     pub(crate) away: u64,
-    /// ... and how many messages wait in them.
+    /// The number of messages queued for the offline sessions.
     pub(crate) waiting: u64,
-    /// The last clients that were refused.
+    /// The most recently rejected clients.
     pub(crate) refusals: Vec<v1::Refusal>,
 }
 
@@ -33,7 +33,7 @@ struct Open {
     reply: oneshot::Sender<Answer>,
 }
 
-/// What a broker was asked and has not answered.
+/// The outstanding queries to a broker.
 #[derive(Debug, Default)]
 pub(crate) struct Queries {
     last: u64,
@@ -42,7 +42,7 @@ pub(crate) struct Queries {
 }
 
 impl Queries {
-    /// Asks; `None` if too many questions are open. Dropping the receiver takes the question back.
+    /// Queues a query. Returns `None` if too many are outstanding. Dropping the receiver cancels the query.
     pub(crate) fn ask(&mut self, mut query: SessionsQuery) -> Option<oneshot::Receiver<Answer>> {
         self.open.retain(|_, open| !open.reply.is_closed());
         if self.open.len() >= QUERIES_MAX {
@@ -56,7 +56,7 @@ impl Queries {
         Some(answer)
     }
 
-    /// The next question to send.
+    /// Returns the next query to send.
     pub(crate) fn next(&mut self) -> Option<SessionsQuery> {
         let open = &self.open;
         loop {
@@ -67,7 +67,7 @@ impl Queries {
         }
     }
 
-    /// A part of an answer. So many of its sessions found no room.
+    /// Adds a part of a response. Returns how many of its sessions were dropped.
     pub(crate) fn reply(&mut self, reply: SessionsReply) -> usize {
         let Some(open) = self.open.get_mut(&reply.query) else { return 0 };
         open.answer.count = open.answer.count.max(reply.count);
@@ -79,7 +79,7 @@ impl Queries {
         if !reply.more
             && let Some(open) = self.open.remove(&reply.query)
         {
-            // Nobody may wait any more; then nobody misses it.
+            // The receiver may have been dropped.
             _ = open.reply.send(open.answer);
         }
         left_out

@@ -1,4 +1,4 @@
-//! A replica's watch for tests: a state in memory, a quorum that always agrees, and brokers made of channels.
+//! A test fixture for the watch: an in-memory state, a quorum that always agrees, and channel-based brokers.
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,19 +33,19 @@ use crate::seal::KeyEncryptionKey;
 
 pub(crate) const NODE: NodeId = NodeId(7);
 
-/// What a replica stands on.
+/// A fake replicated state and quorum.
 pub(crate) struct TestGround {
     machine: Arc<Credentials>,
     rows: Mutex<BTreeMap<u64, Vec<u8>>>,
-    /// Rows up to here are gone.
+    /// Rows up to this revision are compacted.
     pub(crate) compacted: AtomicU64,
     /// The leader's commit index.
     pub(crate) commit: AtomicU64,
     pub(crate) proofs: watch::Sender<u64>,
-    /// In which Raft says that this replica leads.
+    /// The term in which Raft reports this replica as the leader.
     pub(crate) term: AtomicU64,
     applied: AtomicU64,
-    /// What snapshots are taken of; nothing: an empty state.
+    /// The source of snapshots. `None` is an empty state.
     state: Option<fn() -> MemoryStore>,
 }
 
@@ -140,7 +140,7 @@ impl Rig {
         Rig::of_state(None)
     }
 
-    /// One whose snapshots are of this state.
+    /// Creates a fixture that takes its snapshots from `state`.
     pub(crate) fn of_state(state: Option<fn() -> MemoryStore>) -> Rig {
         let feed = Arc::new(Feed::new(8, 1_000_000));
         let seal = Arc::new(KeyEncryptionKey::generate().expect("randomness"));
@@ -189,7 +189,7 @@ impl Rig {
         Leadership { leader: Some(1), leader_address: None, term, is_leader: true }
     }
 
-    /// The same replica leads in another term.
+    /// Reelects this replica in another term.
     pub(crate) fn reelect(&self, term: u64) {
         self.ground.term.store(term, Ordering::SeqCst);
         self.leadership.send_replace(Rig::leads(term));
@@ -218,7 +218,7 @@ impl Rig {
         self.ground.machine.publish(revision, Vec::new());
     }
 
-    /// A broker's stream, not yet begun.
+    /// Opens a broker's stream without sending the hello.
     pub(crate) fn stream(&self) -> Broker {
         self.stream_of(NODE)
     }
@@ -237,7 +237,7 @@ impl Rig {
         self.broker_of(NODE, process, revision).await
     }
 
-    /// As [`Rig::broker`], of another node. It has no row, so that its renewals are refused.
+    /// Like [`Rig::broker`], for another node. That node has no row, so its renewals are rejected.
     pub(crate) async fn broker_of(&self, node: NodeId, process: u8, revision: u64) -> Broker {
         let broker = self.stream_of(node);
         let hello = Hello { incarnation: vec![process; 16].into(), revision, ..Hello::default() };
@@ -273,7 +273,7 @@ impl Broker {
         Ok(message.message.expect("a message says something"))
     }
 
-    /// The next message in short: its kind and revision, or sequence.
+    /// Summarizes the next message as its kind and its revision or sequence number.
     pub(crate) async fn hears(&mut self) -> String {
         match self.next().await {
             Ok(Sent::Snapshot(chunk)) => format!("snapshot {}", chunk.revision),

@@ -1,4 +1,4 @@
-//! A snapshot in chunks: what a broker must know at a revision.
+//! Splits a snapshot of a broker's view into chunks.
 use std::collections::VecDeque;
 
 use prost::Message as _;
@@ -9,30 +9,30 @@ use revoq_proto::v1;
 use revoq_proto::v1::control_message::SnapshotChunk;
 use revoq_rows::Reader;
 
-/// Changes in one chunk.
+/// The maximum number of changes in one chunk.
 const CHUNK_CHANGES_MAX: usize = 2_000;
 
-/// Encoded bytes in one chunk, unless a single change has more.
+/// The maximum encoded size of one chunk, unless a single change is larger.
 const CHUNK_BYTES_MAX: usize = 256 * 1024;
 
-/// A snapshot that is being sent. It reads one consistent state, part by part, as fast as the broker takes it.
+/// A snapshot that is being sent. It reads one consistent state incrementally, at the broker's pace.
 pub(crate) struct Snapshot {
     reader: Box<dyn Reader + Send>,
     revision: u64,
-    /// Changes in one chunk.
+    /// The maximum number of changes in one chunk.
     changes_max: usize,
-    /// Read and not sent.
+    /// Changes that were read but not yet sent.
     ready: VecDeque<v1::Change>,
     /// Where the next part begins.
     cursor: Option<SnapshotCursor>,
-    /// Everything is read.
+    /// The whole state has been read.
     exhausted: bool,
     begun: bool,
     done: bool,
 }
 
 impl Snapshot {
-    /// The state of `reader`, which stands at `revision`.
+    /// Creates a snapshot of `reader`, whose state is at `revision`.
     pub(crate) fn new(reader: Box<dyn Reader + Send>, revision: u64) -> Snapshot {
         Snapshot::of_size(reader, revision, CHUNK_CHANGES_MAX)
     }
@@ -101,7 +101,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A cluster with so many tenants beside the first one.
+    /// Returns the state of a cluster with `tenants` tenants besides the default one.
     pub(in super::super) fn state(tenants: u64) -> MemoryStore {
         let mut store = MemoryStore::new();
         let tenant =

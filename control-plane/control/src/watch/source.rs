@@ -1,4 +1,4 @@
-//! Reading on from a cursor: from the ring, or from the change rows where the ring does not reach back.
+//! Reads the events after a cursor, from the ring or, if they have left it, from the change rows.
 use std::sync::Arc;
 
 use revoq_credentials::Event;
@@ -18,18 +18,18 @@ pub(crate) trait Rows: Send + Sync {
     fn encode(&self, revision: u64, event: Event) -> FeedEvent;
 }
 
-/// What comes after a cursor.
+/// The result of reading after a cursor.
 #[derive(Debug)]
 pub(crate) enum Next {
     /// Events, and the cursor after them.
     Events { events: Vec<Arc<FeedEvent>>, cursor: u64 },
-    /// Nothing up to here.
+    /// There are no events up to this cursor.
     Idle { cursor: u64 },
-    /// Only a snapshot leads on from here: rows are gone, or an event does not fit.
+    /// A snapshot is required, because rows are compacted or an event is too large.
     Resync(Resync),
 }
 
-/// What comes after `cursor`, at most a message full.
+/// Returns at most one message's worth of events after `cursor`.
 pub(crate) fn read_on(feed: &Feed, rows: &dyn Rows, cursor: u64) -> Result<Next, crate::Error> {
     match feed.read(cursor) {
         Read::Events { events, cursor } => Ok(Next::Events { events, cursor }),
@@ -56,7 +56,7 @@ fn read_rows(rows: &dyn Rows, cursor: u64, floor: u64) -> Result<Next, crate::Er
         bytes += wire.len();
         events.push(Arc::new(event));
     }
-    // The rows were read after the floor was: nothing up to it is missing in them.
+    // The rows were read after the floor, so they include every event up to it.
     let last = events.last().map_or(cursor, |event| event.revision);
     let cursor = if all { last.max(floor) } else { last };
     Ok(if events.is_empty() { Next::Idle { cursor } } else { Next::Events { events, cursor } })

@@ -71,7 +71,7 @@ async fn a_view_of_a_lost_history_begins_anew() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 5_000).await;
     assert_eq!(broker.hears().await, "snapshot 10");
-    // One that is merely ahead of this replica waits.
+    // A broker that is merely ahead of this replica waits.
     rig.ground.commit.store(20, Ordering::SeqCst);
     let mut ahead = rig.broker(1, 15).await;
     rig.pass(20);
@@ -196,7 +196,7 @@ async fn a_new_leader_learns_what_the_last_one_knew() {
     assert_eq!(broker.hears().await, "progress 12");
     broker.acknowledge(12, 0).await;
     let mut fence = loop {
-        // The new term is noticed a little later; until then the old one answers.
+        // The new term is noticed slightly later. Until then, the old one responds.
         match rig.keeper.fence(11).await {
             Ok(fence) => break Box::pin(fence),
             Err(status) => assert_eq!(status.code(), Code::Unavailable),
@@ -217,7 +217,8 @@ async fn a_leadership_that_the_keeper_has_not_heard_of_answers_no_fence() {
     let mut broker = rig.broker(1, 10).await;
     broker.renew(1, 10).await;
     assert_eq!(broker.hears().await, "grant 1");
-    // It was deposed, another led and committed 11, and now it leads again; but nobody has told the keeper.
+    // The replica was deposed, another leader committed 11, and it was reelected, all unnoticed by the
+    // keeper.
     rig.ground.term.store(3, Ordering::SeqCst);
     rig.change(11, Vec::new());
     let refused = rig.keeper.fence(11).await.err().map(|status| status.code());

@@ -1,4 +1,4 @@
-//! Reports of use, gathered for the log: at most one command a second and replica, whatever the brokers send.
+//! Batches the usage reports of brokers into at most one command per second and replica.
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,23 +8,24 @@ use revoq_credentials::{Fingerprint, Millis, Operation};
 use revoq_proto::v1::broker_message::Usage as Report;
 use tokio::sync::Notify;
 
-/// Certificates that wait to be recorded; reports beyond are dropped, and come again with the next use.
+/// The maximum number of pending certificates. Further reports are dropped, and repeated at the next use.
 const WAITING_MAX: usize = 100_000;
 
-/// Certificates in one command.
+/// The maximum number of certificates in one command.
 const COMMAND_MAX: usize = 1_000;
 
-/// What brokers reported and the log does not know yet.
+/// Usage reports that are not in the log yet.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
     waiting: Mutex<HashMap<Fingerprint, Millis>>,
     dropped: AtomicU64,
-    /// Something waits.
+    /// Notified while reports are pending.
     news: Notify,
 }
 
 impl Usage {
-    /// Takes a report. The broker node's clock may be wrong, so its time counts only within the tolerance before `now`.
+    /// Takes a report. The broker node's clock may be wrong, so its time counts only within the tolerance
+    /// before `now`.
     pub(crate) fn report(&self, report: &Report, now: Millis) {
         let time = Millis(report.time_ms).clamp(now.minus(SKEW_TOLERANCE_MS), now);
         let mut waiting = self.waiting.lock();
@@ -52,7 +53,7 @@ impl Usage {
         }
     }
 
-    /// The next command, if anything waits: the latest time of those in it.
+    /// Returns the next command, if reports are pending. It carries the latest time among its reports.
     pub(crate) fn command(&self) -> Option<Operation> {
         let mut waiting = self.waiting.lock();
         let mut used: Vec<Fingerprint> = waiting.keys().take(COMMAND_MAX).copied().collect();

@@ -1,4 +1,4 @@
-//! One broker's watch stream, as the rest of the replica reaches it.
+//! The replica's handle to one broker's watch stream.
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::OnceLock;
@@ -22,13 +22,13 @@ use super::queries::{Answer, Queries};
 use super::snapshot::Snapshot;
 use crate::lease::{millis, moment};
 
-/// Grants that wait for their events; a broker has at most two renewals unanswered.
+/// The maximum number of grants that wait for their events. A broker has at most two outstanding renewals.
 const GRANTS_MAX: usize = 4;
 
-/// Cuts that are repeated to a new leader, so that its fences can name them.
+/// The maximum number of cuts that are resent to a new leader, so that its fences can report them.
 const CUTS_MAX: usize = 64;
 
-/// Cuts in one ack; a broker that names more is cut short.
+/// The maximum number of cuts in one acknowledgement. The rest are dropped.
 pub(super) const ACK_CUTS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -42,37 +42,36 @@ struct State {
     farewell: bool,
 }
 
-/// What a new leader is told of a broker: all that the last one may have known.
+/// A broker's state for a new leader: everything that the previous leader may have known.
 #[derive(Debug)]
 pub(crate) struct StandingOf {
-    /// Its acks so far.
+    /// The broker's cumulative acknowledgement.
     pub(crate) acknowledgement: peer_message::Acknowledgement,
-    /// Its renewals that nobody answered.
+    /// The broker's outstanding renewals.
     pub(crate) renewals: Vec<peer_message::Renewal>,
 }
 
-/// A broker's stream: a mailbox of bounded size for what goes to it, and what it last said.
+/// A broker's stream: a bounded mailbox of outgoing messages, and the state that the broker last reported.
 #[derive(Debug)]
 pub(crate) struct Watcher {
-    /// Which node.
     pub(crate) node: NodeId,
-    /// Which process of it.
+    /// The node's process.
     pub(crate) incarnation: IncarnationId,
-    /// Which features it knows.
+    /// The features that the broker supports.
     pub(crate) features: Vec<String>,
-    /// `host:port` at which other broker nodes reach it; empty: nowhere.
+    /// The broker's mesh address as `host:port`, or empty if it has none.
     address: String,
     state: Mutex<State>,
-    /// Wakes the stream's outbound side, also when it is closed.
+    /// Wakes the stream's outbound side, including on close.
     pub(crate) wake: Notify,
     pub(crate) closed: CancellationToken,
     reason: OnceLock<Status>,
-    /// When the broker was last heard, in ms since boot.
+    /// When the last message from the broker arrived, in milliseconds since boot.
     heard: AtomicU64,
-    /// When the transport took the last message, in ms since boot, until it asks for the next; else 0.
+    /// When the transport took the last message, in milliseconds since boot. 0 once it polls for the next.
     taken: AtomicU64,
-    /// The snapshot that is being sent. It is here because the stream itself is asked for nothing while the broker does
-    /// not read: closing must let go of what others wait for all the same.
+    /// The snapshot that is being sent. It is stored here because the stream is not polled while the broker
+    /// does not read, and closing must still release the permit.
     sending: Mutex<Option<Sending>>,
 }
 
@@ -89,7 +88,7 @@ impl fmt::Debug for Sending {
 }
 
 impl Watcher {
-    /// Of the process that said this.
+    /// Creates the watcher of the process that sent `hello`.
     pub(crate) fn new(node: NodeId, incarnation: IncarnationId, hello: &Hello) -> Watcher {
         Watcher {
             node,
@@ -106,17 +105,17 @@ impl Watcher {
         }
     }
 
-    /// The transport asks for the next message.
+    /// Records that the transport polled for the next message.
     pub(crate) fn asked(&self) {
         self.taken.store(0, Ordering::Relaxed);
     }
 
-    /// The transport took a message.
+    /// Records that the transport took a message.
     pub(crate) fn taken(&self) {
         self.taken.store(millis(moment()), Ordering::Relaxed);
     }
 
-    /// For how long the transport has not asked for another message: the broker does not read.
+    /// Returns how long the transport has not polled for another message, because the broker does not read.
     pub(super) fn stalled(&self, now: Moment) -> Duration {
         match self.taken.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
@@ -124,12 +123,12 @@ impl Watcher {
         }
     }
 
-    /// The broker said something.
+    /// Records that a message from the broker arrived.
     pub(super) fn heard(&self) {
         self.heard.store(millis(moment()), Ordering::Relaxed);
     }
 
-    /// For how long it has said nothing.
+    /// Returns how long the broker has been silent.
     pub(crate) fn silent(&self, now: Moment) -> Duration {
         now.saturating_sub(Duration::from_millis(self.heard.load(Ordering::Relaxed)))
     }
@@ -146,8 +145,8 @@ impl Watcher {
         self.sending.lock()
     }
 
-    /// Ends the stream; the first reason given is the one that the broker sees. What was being sent: whoever wants its
-    /// permit waits until it is dropped.
+    /// Closes the stream. The broker sees the first reason given. Returns the snapshot in progress, which
+    /// holds its permit until it is dropped.
     pub(crate) fn close(&self, reason: Status) -> Option<Sending> {
         _ = self.reason.set(reason);
         self.closed.cancel();
@@ -156,15 +155,15 @@ impl Watcher {
         sending
     }
 
-    /// Why it is closed; nothing while it is not.
+    /// Returns why the stream was closed, or `None` if it is open.
     pub(crate) fn reason(&self) -> Option<Status> {
         self.reason.get().cloned()
     }
 
-    /// The broker asks for a lease. The message for the leader.
+    /// Records a lease renewal, and returns the message for the leader.
     pub(crate) fn renew(&self, mut renew: Renew) -> v1::PeerMessage {
         renew.no_link_to.truncate(NO_LINK_TO_MAX);
-        // It is kept until it is answered, and a message may have brought millions.
+        // The renewal is stored until it is granted, and the list may have had millions of entries.
         renew.no_link_to.shrink_to_fit();
         let renewal = self.renewal(&renew);
         let mut state = self.state.lock();
@@ -188,7 +187,7 @@ impl Watcher {
         }
     }
 
-    /// The broker's gates are shut. The message for the leader.
+    /// Records that the broker has shut its gates, and returns the message for the leader.
     pub(crate) fn acknowledge(&self, ack: Ack) -> v1::PeerMessage {
         let cut = |cut: v1::broker_message::Cut| peer_message::Cut {
             revision: cut.revision,
@@ -210,13 +209,13 @@ impl Watcher {
         }))
     }
 
-    /// The broker serves nobody any more. The message for the leader.
+    /// Records that the broker has stopped serving clients, and returns the message for the leader.
     pub(crate) fn farewell(&self) -> v1::PeerMessage {
         self.state.lock().farewell = true;
         message(peer_message::Message::Acknowledgement(self.standing().acknowledgement))
     }
 
-    /// All that a leader who knows nothing must be told.
+    /// Returns the state that a new leader must be sent.
     pub(crate) fn standing(&self) -> StandingOf {
         let state = self.state.lock();
         StandingOf {
@@ -231,7 +230,7 @@ impl Watcher {
         }
     }
 
-    /// The leader's answer to a renewal of this process.
+    /// Queues the leader's grant, if it matches an outstanding renewal of this process.
     pub(crate) fn grant(&self, grant: Grant) {
         let mut state = self.state.lock();
         let asked = state.renewals.iter().any(|renew| renew.sequence == grant.sequence);
@@ -247,14 +246,14 @@ impl Watcher {
         self.wake.notify_one();
     }
 
-    /// The next grant that presupposes no event after `sent`.
+    /// Returns the next grant that depends on no event after `sent`.
     pub(crate) fn next_grant(&self, sent: u64) -> Option<Grant> {
         let mut state = self.state.lock();
         let ready = state.grants.iter().position(|grant| grant.commit <= sent)?;
         state.grants.remove(ready)
     }
 
-    /// Asks the broker about its sessions; `None` if too many questions are open.
+    /// Queries the broker's sessions. Returns `None` if too many queries are outstanding.
     pub(crate) fn ask(&self, query: SessionsQuery) -> Option<oneshot::Receiver<Answer>> {
         let answer = self.state.lock().queries.ask(query)?;
         self.wake.notify_one();
@@ -265,18 +264,18 @@ impl Watcher {
         self.state.lock().queries.next()
     }
 
-    /// A part of the broker's answer to a question. So many of its sessions found no room.
+    /// Adds a part of the broker's response to a query. Returns how many of its sessions were dropped.
     pub(crate) fn reply(&self, reply: SessionsReply) -> usize {
         self.state.lock().queries.reply(reply)
     }
 
-    /// Opens a tap, or lets it take as much again.
+    /// Opens a tap, or renews its allowance.
     pub(crate) fn tap(&self, order: control_message::Tap) {
         self.state.lock().orders.tap(order);
         self.wake.notify_one();
     }
 
-    /// Has the broker publish a message; `None` if it has too many to publish already.
+    /// Tells the broker to publish a message. Returns `None` if too many are pending.
     pub(crate) fn publish(&self, message: v1::PublishRequest) -> Option<oneshot::Receiver<Published>> {
         let published = self.state.lock().orders.publish(message)?;
         self.wake.notify_one();
@@ -287,12 +286,12 @@ impl Watcher {
         self.state.lock().orders.next()
     }
 
-    /// What became of a message that the broker was to publish.
+    /// Delivers the result of a publish request.
     pub(crate) fn published(&self, answer: Published) {
         self.state.lock().orders.published(answer);
     }
 
-    /// The revision up to which the broker said that its gates are shut.
+    /// Returns the revision up to which the broker has acknowledged that its gates are shut.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.state.lock().acknowledged
     }

@@ -11,14 +11,14 @@ use super::watcher::Watcher;
 use crate::counts::{Counts, CutOff, Limit};
 use crate::lease::Outlet;
 
-/// Brokers that one replica serves at most; further ones are sent to the others.
+/// The maximum number of brokers per replica. More are redirected to other replicas.
 pub(crate) const WATCHERS_MAX: usize = 4_096;
 
-/// The brokers that this replica serves, one stream a node.
+/// The brokers that this replica serves, with one stream per node.
 pub(crate) struct Watchers {
     counts: Counts,
     streams: RwLock<HashMap<NodeId, Arc<Watcher>>>,
-    /// Why there are no more streams. Written while `streams` is.
+    /// Why no more streams are accepted. Written under the write lock of `streams`.
     closed: OnceLock<Status>,
 }
 
@@ -27,7 +27,8 @@ impl Watchers {
         Watchers { counts, streams: RwLock::default(), closed: OnceLock::new() }
     }
 
-    /// Enters a stream. An earlier one of the same node ends: its process is gone, or has given it up.
+    /// Registers a stream, and closes an earlier one of the same node, whose process has exited or abandoned
+    /// it.
     pub(crate) fn enter(&self, watcher: &Arc<Watcher>) -> Result<(), Status> {
         let mut streams = self.streams.write();
         if let Some(reason) = self.closed.get() {
@@ -46,7 +47,7 @@ impl Watchers {
         Ok(())
     }
 
-    /// Removes a stream, if it is still the one of its node.
+    /// Removes a stream, unless it has been replaced.
     pub(crate) fn leave(&self, watcher: &Arc<Watcher>) {
         let mut streams = self.streams.write();
         if streams.get(&watcher.node).is_some_and(|present| Arc::ptr_eq(present, watcher)) {
@@ -63,10 +64,10 @@ impl Watchers {
         self.streams.read().len()
     }
 
-    /// Ends every stream, and lets none begin.
+    /// Closes every stream, and rejects new ones.
     pub(crate) fn close(&self, reason: &Status) {
         let streams = self.streams.write();
-        // The first reason is the one that counts.
+        // The first reason wins.
         _ = self.closed.set(reason.clone());
         drop(streams);
         for watcher in self.all() {

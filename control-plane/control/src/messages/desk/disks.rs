@@ -17,10 +17,11 @@ use crate::plane::Plane;
 
 /// How long a replica may take to report its disk.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the report of a silent replica stays in force. One that has stopped must not hold back the others.
+/// How long the report of a silent replica stays in force. One that has stopped must not hold back the
+/// others.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
-/// How long the sudden loss of most of a replica's space to other data is ignored, if the others form a quorum. If its
-/// disk is full, the replica exits meanwhile, and clients notice nothing.
+/// How long the sudden loss of most of a replica's space to other data is ignored, if the others form a
+/// quorum. If its disk is full, the replica exits meanwhile, and clients notice nothing.
 const SUDDEN_LOSS_GRACE: Duration = Duration::from_secs(20);
 
 /// The latest report of each replica, by node number.

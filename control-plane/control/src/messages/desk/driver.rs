@@ -1,4 +1,4 @@
-//! Driver: the desk of a replica, from its election until another one leads.
+//! Driver: runs the leader's state machine from this replica's election until it loses the leadership.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,60 +23,62 @@ use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::lease::moment;
 
-/// Bytes of commands that wait for an entry. While there are more, no stream is read.
+/// The maximum bytes of commands queued for an entry. Above it, no stream is read.
 const BACKLOG_MAX: usize = 8 * 1024 * 1024;
-/// The leader's own commands that are under way at a time: each may need many entries, between which broker nodes get theirs.
+/// The maximum number of the leader's own commands in flight. Each may need many entries, which are
+/// interleaved with those of broker nodes.
 const CHORES_MAX: usize = 4;
-/// How often the leader looks at who holds connections, what is due, and which nodes there are.
+/// How often the leader checks the connection holders, the deadlines and the node rows.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often it looks for messages that nobody needs.
+/// How often the leader scans for messages that no session needs.
 const SWEEP: Duration = Duration::from_secs(10);
-/// A node that takes no frame for so long while there are some is cut off, to come back and catch up.
+/// A node that reads no pending frame for this long is disconnected, so that it reconnects and catches up.
 const STALL: Duration = Duration::from_secs(30);
-/// For so long, ms, a broker node may be about to say that it has published a will; longer than an election takes.
+/// How long a broker node may take to report that it has published a will, in milliseconds. Longer than an
+/// election.
 const SPOKEN_WITHIN: u64 = 5_000;
-/// Nodes that are told at the same time what kept sessions want. Each has a thread meanwhile.
+/// The maximum number of nodes that are sent the persistent subscriptions concurrently. Each uses a thread.
 const ANNOUNCED_AT_ONCE: usize = 8;
-/// How long a new leader may take to apply what was committed before.
+/// How long a new leader may take to apply the entries committed before its election.
 const CATCH_UP: Duration = Duration::from_secs(10);
 
-/// What came of something that was begun.
+/// The result of a background task.
 enum News {
     /// An entry was applied, or may never be.
     Landed(Result<(), Error>),
     Proved(Option<Proof>),
-    /// The node on this stream was told what kept sessions want.
+    /// The node on this stream was sent the subscriptions of persistent sessions.
     Announced {
         node: u64,
         stream: u64,
         told: Result<(), Error>,
     },
     Looked(Result<Look, Error>),
-    /// What each tenant has.
+    /// The totals of each tenant.
     Swept(Result<Vec<Sums>, Error>),
     /// A task that issues chores has ended.
     Followed(Result<(), Error>),
 }
 
-/// What the driver knows of a stream.
+/// The driver's state for one stream.
 struct Served {
     link: Link,
-    /// Since when it has had no room for a frame.
+    /// When the stream's buffer became full.
     full_since: Option<Instant>,
-    /// What kept sessions want, in parts that are read as the node takes them.
+    /// The subscriptions of persistent sessions, in parts that are read as the node consumes them.
     filters: Option<mpsc::Receiver<Filters>>,
-    /// The node has a row. One that loses it has been removed from the cluster.
+    /// The node's row has been seen. If it disappears, the node was removed from the cluster.
     is_known: bool,
 }
 
-/// A desk, and what it needs. Everything that was begun for it ends with it.
+/// The leader's state machine and its dependencies. Dropping it cancels all its tasks.
 pub(super) struct Driver {
     backing: Arc<Backing>,
     term: u64,
     desk: Desk,
     published: mpsc::UnboundedReceiver<Published>,
     applied: u64,
-    /// By the number of the node.
+    /// The open streams, by node number.
     served: BTreeMap<u64, Served>,
     chores: (mpsc::Sender<Chore>, mpsc::Receiver<Chore>),
     /// Chores that do not queue behind the others: connections wait for the decisions on wills.
@@ -91,8 +93,8 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Makes the desk of a replica that was elected in `term`. Its state has everything by then that earlier leaders have committed,
-    /// and the rows of all nodes to which they may have granted a lease.
+    /// Creates the driver of a replica that was elected in `term`. On return, the state includes everything
+    /// that earlier leaders committed, and the rows of all nodes that they may have granted a lease.
     pub(super) async fn begin(backing: Arc<Backing>, term: u64) -> Result<Driver, Error> {
         let published = backing.machine.subscribe();
         let (group, plane) = (&backing.group, &backing.plane);
@@ -106,7 +108,8 @@ impl Driver {
         if proof.term != term {
             return Err(Error::Unavailable("the leadership has moved".to_owned()));
         }
-        // Also what an earlier desk of this term has proposed: answers to it are not for this one.
+        // Also wait for the proposals of an earlier driver in this term, whose responses this one must not
+        // see.
         group.wait_applied(proof.index.max(group.status().last_log), CATCH_UP).await?;
         let applied = group.reader()?.applied();
         let desk = Desk::new(moment(), term, applied, plane.leases.lease());
@@ -140,10 +143,10 @@ impl Driver {
         })
     }
 
-    /// Drives the desk until another replica leads.
+    /// Runs until this replica loses the leadership.
     ///
     /// # Errors
-    /// An entry was lost, or the state cannot be read. A new desk begins anew.
+    /// An entry was lost, or the state cannot be read. The caller starts over with a new driver.
     pub(super) async fn run(&mut self, arrivals: &mut Arrivals) -> Result<(), Error> {
         let (term, mut leadership) = (self.term, self.backing.group.leadership());
         let (mut looks, mut sweeps) = (every(LOOK), every(SWEEP));
@@ -177,7 +180,7 @@ impl Driver {
         }
     }
 
-    /// Carries out what the desk has decided.
+    /// Executes the outputs of the state machine.
     async fn drain(&mut self, room: &Arc<Notify>) -> Result<(), Error> {
         while let Some(entry) = self.desk.next_entry(self.backing.plane.clock.stamp().0, LIMITS) {
             let landing = self.backing.group.submit(entry.into()).await?;
@@ -203,7 +206,7 @@ impl Driver {
         });
     }
 
-    /// Tells a node what kept sessions want.
+    /// Sends a node the subscriptions of persistent sessions.
     fn announce(&mut self, node: u64, room: Arc<Notify>) {
         let Some(process) = self.desk.process(node) else { return };
         let Some(served) = self.served.get_mut(&node) else { return };
@@ -218,7 +221,7 @@ impl Driver {
         });
     }
 
-    /// Begins to look at what time brings.
+    /// Starts the periodic check.
     fn look(&mut self) {
         self.drops.flush_if_due();
         self.desk.handle_lease(moment(), self.backing.plane.leases.lease());
@@ -235,7 +238,7 @@ impl Driver {
         }
     }
 
-    /// An entry with this many effects was applied.
+    /// Passes the effects of applied entries to the state machine, and updates the metrics.
     fn handle_published(&mut self, Published { applied, entries }: &Published) {
         let (now, figures) = (moment(), &self.backing.plane.counts().messages);
         for (index, effects) in entries.iter().filter(|(index, _)| *index > self.applied) {
@@ -255,7 +258,7 @@ impl Driver {
             figures.entries.inc();
             figures.commands.inc_by(effects.iter().filter(is_answer).count() as u64);
         }
-        // What is no entry of commands has an index too, up to which grants may wait.
+        // Entries without commands also advance the index, and grants may be waiting for it.
         if *applied > entries.last().map_or(self.applied, |(last, _)| *last) {
             self.desk.handle_applied(now, *applied, &[]);
         }
@@ -265,7 +268,7 @@ impl Driver {
     fn handle_news(&mut self, news: Result<News, JoinError>) -> Result<(), Error> {
         match news.map_err(|error| Error::Unavailable(error.to_string()))? {
             News::Landed(landed) => {
-                // What is lost is said again on new streams.
+                // Nodes resend lost commands on their new streams.
                 landed?;
                 self.desk.handle_landed();
             }
@@ -310,7 +313,7 @@ impl Driver {
         self.desk.handle_holders(now, look.holders);
         let before = self.backing.plane.clock.stamp().0.saturating_sub(SPOKEN_WITHIN);
         self.desk.handle_unspoken(now, &look.unspoken, look.unspoken_until, before);
-        // Beside the other chores, which may take long.
+        // A tick may exceed the limit, because the other chores can take long.
         if look.is_due && self.desk.chores() <= CHORES_MAX {
             self.desk.command(&Command::Tick);
         }
@@ -340,7 +343,7 @@ impl Driver {
             before.link.end(Status::aborted("the node has opened another stream"));
         }
         self.count_streams();
-        // It may have joined just now: until its row is seen it has no lease.
+        // The node may have just joined, and gets no lease until its row is seen.
         self.look();
     }
 
@@ -371,7 +374,7 @@ impl Drop for Driver {
 }
 
 impl Served {
-    /// Hands over frames as long as there is room.
+    /// Sends frames until the stream's buffer is full.
     fn send(&mut self, desk: &mut Desk, node: u64) {
         loop {
             let Ok(room) = self.link.frames.try_reserve() else {

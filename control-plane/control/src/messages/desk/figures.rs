@@ -11,7 +11,7 @@ use revoq_consensus::Disk;
 use revoq_credentials::will::WillDenial;
 use revoq_shard::query::Sums;
 
-/// What the leader of messages counts. Handles, cheap to clone.
+/// The metrics of the message log's leader. Clones are cheap and share the values.
 #[derive(Clone, Default)]
 pub(crate) struct Figures {
     pub(super) entries: Counter<u64, AtomicU64>,
@@ -23,13 +23,13 @@ pub(crate) struct Figures {
     quota_used: Gauge<f64, AtomicU64>,
     disk: [Gauge<i64, AtomicI64>; DISK.len()],
     dropped_wills: Family<[(&'static str, &'static str); 1], Counter>,
-    /// What all tenants have, as the state says.
+    /// Totals over all tenants, read from the state.
     stored: [Gauge<i64, AtomicI64>; STORED.len()],
 }
 
 type Count = fn(&Sums) -> u64;
 
-/// Sums over all tenants: their names, what they are, and where they come from.
+/// The name, help text and source of each total.
 const STORED: [(&str, &str, Count); 5] = [
     ("messages_waiting", "Messages that wait for kept sessions", |sums| sums.queued),
     ("messages_sessions", "Sessions, with those of connected clients", |sums| sums.sessions),
@@ -110,7 +110,7 @@ impl Figures {
         self.dropped_wills.get_or_create(&[("cause", denial.name())]).clone()
     }
 
-    /// What all tenants have together.
+    /// Sets the totals over all tenants.
     pub(super) fn set_stored(&self, tenants: &[Sums]) {
         for ((_, _, count), gauge) in STORED.iter().zip(&self.stored) {
             gauge.set(i64::try_from(tenants.iter().map(count).sum::<u64>()).unwrap_or(i64::MAX));

@@ -14,8 +14,8 @@ const OVERHEAD: usize = 1024;
 const _: () = assert!(COMMAND_BYTES_MAX + OVERHEAD <= COMMAND_SIZE_MAX, "an entry holds any command");
 const _: () = assert!(COMMAND_BYTES_PORTABLE + OVERHEAD <= COMMAND_SIZE_PORTABLE, "also in earlier releases");
 
-/// Replaces a command that no entry can hold with one whose outcome is `Unknown`. Otherwise its node would resend
-/// it forever, and no later command would be applied.
+/// Replaces a command that no entry can hold with one whose outcome is `Unknown`. Otherwise its node would
+/// resend it forever, and no later command would be applied.
 ///
 /// # Errors
 /// The frame is malformed, or has an oversized batch of several commands, which no node sends.

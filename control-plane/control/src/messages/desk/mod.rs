@@ -1,4 +1,4 @@
-//! Driver: the leader's side of messages.
+//! Driver: the leader of the message log.
 //!
 //! ```text
 //!   Messages.Serve ──▶ Reception ──▶ Driver ──▶ leader::Desk ──▶ entries ──▶ Group
@@ -6,9 +6,9 @@
 //!        └────────── frames ◀──────────┘  └────────── effects ◀── Machine ◀────┘
 //! ```
 //!
-//! A replica has a [`Desk`](revoq_shard::leader::Desk) while it leads the group. It is made once everything is applied that
-//! earlier leaders have committed, and dropped with the lead, which ends all streams: broker nodes say again at the next leader
-//! what was not answered.
+//! A replica has a [`Desk`](revoq_shard::leader::Desk) while it is the group's leader. The value is created
+//! once all entries of earlier leaders are applied. Losing the leadership drops it and closes all streams,
+//! and broker nodes resend their unacknowledged commands to the next leader.
 
 mod disks;
 mod driver;
@@ -50,10 +50,10 @@ const LIMITS: Limits = Limits {
     sessions: 10_000_000,
 };
 
-/// Between two attempts of a replica that leads and has no desk.
+/// The delay before a leader tries again to start its driver.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// What the driver stands on.
+/// The dependencies of the driver.
 pub(super) struct Backing {
     pub(super) group: Group<MessageLog>,
     pub(super) machine: Arc<MessageLog>,
@@ -61,7 +61,7 @@ pub(super) struct Backing {
     pub(super) plane: Arc<Plane>,
 }
 
-/// A command of the leader's own.
+/// A command that the leader issues itself.
 enum Chore {
     Purge(Purge),
     Sweep {
@@ -69,7 +69,7 @@ enum Chore {
         filter: Position,
         until: Position,
     },
-    /// The tenant is no more.
+    /// Discards the data of a deleted tenant.
     Forget {
         tenant: String,
     },
@@ -105,7 +105,7 @@ impl Chore {
     }
 }
 
-/// Has a desk whenever this replica leads, until `stop`.
+/// Runs a driver whenever this replica is the leader, until `stop`.
 pub(crate) async fn keep(backing: Arc<Backing>, mut arrivals: Arrivals, stop: CancellationToken) {
     let mut leadership = backing.group.leadership();
     let leads = async {

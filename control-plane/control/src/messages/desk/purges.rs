@@ -1,4 +1,4 @@
-//! Credentials that end for good: the sessions that used them end too. And what tenants leave that are no more.
+//! Purges the sessions of permanently invalid credentials, and the data of deleted tenants.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,18 +19,19 @@ use crate::error::Error;
 use crate::lease::millis;
 use crate::machine::Credentials;
 
-/// A new leader purges again what ended in the last lease and this time beyond: the one before may not have come to it.
+/// A new leader repeats the purges of the last lease period plus this time, in case its predecessor did not
+/// finish them.
 const AGAIN: Duration = Duration::from_secs(60);
-/// After the end of an authority or a tenant all sessions are looked at twice. By the second time, a lease and this time later, no
-/// client is let in any more that was judged before.
+/// After an authority or tenant ends, all sessions are scanned twice. The second scan runs a lease plus this
+/// time later, when no client that was authenticated before the change can still be accepted.
 const LATER: Duration = Duration::from_secs(10);
-/// Revisions that the search for a point in time goes back by.
+/// The step, in revisions, of the backward search for a point in time.
 const STRIDE: u64 = 1_000;
 
-/// Purges the credentials that end, and at first those that have lately.
+/// Purges credentials as they end, starting with those that ended recently.
 ///
 /// # Errors
-/// The state cannot be read. It ends with the driver otherwise.
+/// The state cannot be read. Otherwise it ends with the driver.
 pub(super) async fn follow(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -> Result<(), Error> {
     let lately = backing.plane.leases.lease() + AGAIN;
     let since = backing.plane.clock.stamp().0.saturating_sub(millis(lately));
@@ -54,14 +55,14 @@ pub(super) async fn follow(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -
                 later = Some(Instant::now() + backing.plane.leases.lease() + LATER);
             }
         }
-        // Some are not to be had, so anything may have ended.
+        // Some events are unavailable, so any credential may have ended.
         after = backing.plane.stale_read()?.applied();
         look_at_all(&backing, &chores).await?;
         later = Some(Instant::now() + backing.plane.leases.lease() + LATER);
     }
 }
 
-/// A revision before which everything is older than a time, as far as changes are kept.
+/// Returns a revision before which all stored changes are older than `time`.
 fn revision_before(group: &Group<Credentials>, time: u64) -> Result<u64, Error> {
     let mut revision = group.reader()?.applied();
     while revision > 0 {
@@ -79,7 +80,8 @@ fn revision_before(group: &Group<Credentials>, time: u64) -> Result<u64, Error> 
     Ok(revision)
 }
 
-/// Purges the credentials that an event ends. True: an authority or a tenant ends, with credentials that it doesn't name.
+/// Purges the credentials that an event ends. Returns `true` if it also ends credentials that it does not
+/// name, such as those of an authority or tenant.
 async fn purge(event: &Event, chores: &mpsc::Sender<Chore>) -> bool {
     let mut is_wide = false;
     for change in &event.changes {
@@ -99,28 +101,28 @@ async fn purge(event: &Event, chores: &mpsc::Sender<Chore>) -> bool {
 
 async fn send(chores: &mpsc::Sender<Chore>, fingerprint: Fingerprint, revision: u64) {
     let fingerprint = revoq_shard::Fingerprint(fingerprint.0);
-    // The driver that does not take it has ended, and this with it.
+    // Sending fails only after the driver has stopped, which also cancels this task.
     let _ = chores.send(Chore::Purge(Purge { fingerprint, revision, publishes_wills: true })).await;
 }
 
-/// Purges all credentials of sessions that have ended, by whatever, and what deleted tenants have left. False: that is to be done
-/// again.
+/// Purges the sessions of all credentials that have ended for any reason, and the data of deleted tenants.
+/// Returns `false` if it must be retried.
 async fn look_at_all(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) -> Result<bool, Error> {
     let state = Arc::clone(backing);
     let (revision, ended) = off_the_workers(move || ended(&state)).await?;
     for fingerprint in ended {
         send(chores, fingerprint, revision).await;
     }
-    // Without a quorum of credentials nobody knows which tenants there are.
+    // The set of tenants is unknown while the credentials group has no quorum.
     let forgotten = forget_tenants(backing, chores).await;
     Ok(forgotten.inspect_err(|error| debug!(%error, "deleted tenants keep their messages for now")).is_ok())
 }
 
-/// Has everything taken out that tenants have left which are no more.
+/// Schedules the deletion of the data of deleted tenants.
 async fn forget_tenants(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) -> Result<(), Error> {
     let group = backing.group.clone();
     let tenants = off_the_workers(move || Ok(revoq_shard::query::tenants(&group.reader()?)?)).await?;
-    // What is read now is newer than all of that: a tenant that is not there is gone.
+    // This read is newer than the list above, so a missing tenant has been deleted.
     let state = backing.plane.read().await?;
     let gone = off_the_workers(move || {
         let mut gone = Vec::new();
@@ -140,7 +142,7 @@ async fn forget_tenants(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) ->
     Ok(())
 }
 
-/// Credentials of sessions that have ended, as of a revision.
+/// Returns a revision, and the credentials of sessions that have ended as of it.
 fn ended(backing: &Backing) -> Result<(u64, Vec<Fingerprint>), Error> {
     let (state, sessions) = (backing.plane.stale_read()?, backing.group.reader()?);
     let (mut ended, mut failed) = (Vec::new(), Ok(()));
@@ -158,7 +160,7 @@ fn ended(backing: &Backing) -> Result<(u64, Vec<Fingerprint>), Error> {
     Ok((state.applied(), ended))
 }
 
-/// Whether the sessions of a tenant that used a credential end.
+/// Returns whether a tenant's sessions that used a credential must end.
 fn has_ended(
     admissions: &mut Admissions<'_>,
     fingerprint: &Fingerprint,

@@ -1,4 +1,4 @@
-//! What the driver reads from the state. It may take long, so each of these is called off the workers.
+//! The driver's reads of the state. They can be slow, so they run on the blocking thread pool.
 
 use revoq_consensus::Group;
 use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
@@ -16,20 +16,20 @@ const FILTER_BYTES: usize = 32 * 1024;
 /// The number of claims that are handed over at a time.
 const CLAIMS: usize = 10_000;
 
-/// Wills that are looked at together.
+/// The maximum number of wills examined per check.
 const WILLS: usize = 1_000;
 
-/// What is looked at every second.
+/// The result of the check that runs every second.
 pub(super) struct Look {
     /// The broker nodes of the cluster.
     pub(super) nodes: Vec<NodeRow>,
     /// Processes that hold connections.
     pub(super) holders: Vec<Process>,
-    /// Time has something to do.
+    /// A deadline has passed, so a tick is needed.
     pub(super) is_due: bool,
-    /// Wills that nobody says to have published, ...
+    /// Wills that no node has reported as published.
     pub(super) unspoken: Vec<Unspoken>,
-    /// ... all of them up to here.
+    /// The position up to which `unspoken` is complete.
     pub(super) unspoken_until: Position,
 }
 
@@ -48,8 +48,8 @@ pub(super) fn look(backing: &Backing) -> Result<Look, Error> {
     Ok(Look { nodes, holders: query::processes(&reader)?, is_due, unspoken, unspoken_until })
 }
 
-/// What a broker node is told when its stream begins, as it stands at an index: tenants with what kept sessions subscribe to, and which
-/// connections it has.
+/// The initial state for a broker node's stream, as of an index: the subscriptions of persistent sessions by
+/// tenant, and the node's connections.
 #[derive(Default)]
 pub(super) struct Filters {
     pub(super) index: u64,
@@ -59,7 +59,7 @@ pub(super) struct Filters {
     pub(super) is_last: bool,
 }
 
-/// Hands all filters over, as fast as they are taken, and says each time that there are some.
+/// Sends all filters in parts, as fast as they are consumed, and notifies `ready` after each part.
 pub(super) fn filters(
     group: &Group<MessageLog>,
     process: &Process,
@@ -104,7 +104,7 @@ pub(super) fn filters(
     Ok(())
 }
 
-/// Says what each tenant has, and has messages taken away that nobody needs.
+/// Returns the totals of each tenant, and schedules the deletion of messages that no session needs.
 pub(super) fn sweep(group: &Group<MessageLog>, chores: &mpsc::Sender<Chore>) -> Result<Vec<Sums>, Error> {
     let reader = group.reader()?;
     let (mut sums, mut sweeps) = (Vec::new(), Vec::new());
@@ -117,7 +117,7 @@ pub(super) fn sweep(group: &Group<MessageLog>, chores: &mpsc::Sender<Chore>) -> 
             until,
         }));
     }
-    // It must not pin the state for as long as they take.
+    // Do not pin the state while the sweeps run.
     drop(reader);
     for sweep in sweeps {
         if chores.blocking_send(sweep).is_err() {

@@ -30,7 +30,8 @@ const UPGRADE_POLL: Duration = Duration::from_secs(1);
 /// # Errors
 /// The state cannot be read.
 pub(super) async fn enable(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -> Result<(), Error> {
-    // The first row must be a broker node's: with any row the group counts as bootstrapped, however few replicas vote in it.
+    // The first row must be a broker node's: with any row the group counts as bootstrapped, however few
+    // replicas vote in it.
     while backing.group.reader()?.scan(&[], &[u8::MAX], 1)?.is_empty() {
         sleep(BOOTSTRAP_POLL).await;
     }

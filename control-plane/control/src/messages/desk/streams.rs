@@ -1,4 +1,4 @@
-//! The streams of broker nodes, between the gRPC service and the driver of the desk.
+//! The streams of broker nodes, between the gRPC service and the leader's driver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,11 +12,13 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
-/// The maximum number of incoming frames, from all streams, that wait for the driver. Beyond it, streams are not read.
+/// The maximum number of incoming frames, from all streams, that wait for the driver. Beyond it, streams are
+/// not read.
 const HEARD_MAX: usize = 64;
 /// The corresponding limit in bytes. A larger frame waits alone.
 const HEARD_BYTES_MAX: u32 = 8 * 1024 * 1024;
-/// The maximum number of outgoing frames buffered per stream. The rest stay with the leader, which may skip messages.
+/// The maximum number of outgoing frames buffered per stream. The rest stay with the leader, which may skip
+/// messages.
 const FRAMES_MAX: usize = 4;
 
 /// Accepts streams for the driver. Clones share one queue.

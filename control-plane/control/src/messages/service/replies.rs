@@ -66,7 +66,8 @@ fn add_in_flight(
             None => None,
         };
         bytes += message.as_ref().map_or(0, StoredMessage::encoded_len);
-        // If a message is gone, PUBREL frees its identifier whether or not the client has it. QoS 1 has no PUBREL.
+        // If a message is gone, PUBREL frees its identifier whether or not the client has it. QoS 1 has no
+        // PUBREL.
         if message.is_some() || !is_at_least_once {
             reply.exchanges.push(Exchange { packet_id: packet_id.into(), message, is_at_least_once });
         }

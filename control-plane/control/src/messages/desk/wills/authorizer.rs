@@ -1,4 +1,4 @@
-//! Whether the client that left a will may publish it, by one revision of the credential state.
+//! Authorizes the author of a will to publish it, against one revision of the credential state.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -109,8 +109,8 @@ impl<'a> Client<'a> {
         Ok(!self.is_denied && !is_deleted && admissions.view().verdict(&principal, now) == Verdict::Allow)
     }
 
-    /// `None`: its policies may depend on the labels of a device that is deleted. What a deleted credential said is unset, and
-    /// [`Rules`] fail closed on that.
+    /// Returns `None` if the client's policies may depend on the labels of a deleted device. The attributes
+    /// of a deleted credential are unset, and [`Rules`] fail closed on them.
     fn rules(&self, state: &dyn Reader, policies: &Policies) -> Result<Option<Rules>, ReadError> {
         let details = match self.device.as_ref().filter(|device| policies.need_details(device)) {
             None => Details::default(),

@@ -1,7 +1,7 @@
 //! Driver: authorizes the wills that are pending in the message log.
 //!
-//! The credential state is read behind a read barrier, after the wills have fired. It therefore contains every change that was
-//! committed by then, which includes every change whose fence has completed.
+//! The credential state is read behind a read barrier, after the wills have fired. It therefore contains
+//! every change that was committed by then, which includes every change whose fence has completed.
 
 mod authorizer;
 
@@ -22,7 +22,8 @@ use authorizer::Authorizer;
 /// The pause after the credential state was unavailable. Wills stay pending meanwhile.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Decides each pending will, starting with those that earlier leaders left. `fired` is notified when there is a new one.
+/// Decides each pending will, starting with those that earlier leaders left. `fired` is notified when there
+/// is a new one.
 ///
 /// # Errors
 /// The message log cannot be read. Otherwise it ends with the driver.
