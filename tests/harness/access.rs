@@ -1,4 +1,4 @@
-//! How a test reaches a cluster: its replicas as the first administrator, its brokers as a device.
+//! Test access to a cluster: to its replicas as the first administrator, and to its brokers as a device.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -23,16 +23,16 @@ use crate::mqtt::{self, Client, Leaf, Refused};
 use crate::process::{Done, binary, run_with};
 use crate::wait::until;
 
-/// A replica that is asked how it stands answers from its own state.
+/// Short, because a replica answers a status request from its local state.
 const STATUS_WITHIN: Duration = Duration::from_secs(3);
-/// Brokers that are ready have their links within this, on the busiest machine.
+/// Time limit for ready brokers to establish their mesh links, even under heavy load.
 const LINKED_WITHIN: Duration = Duration::from_secs(20);
-/// The tenant of every cluster.
+/// The tenant that every cluster has.
 pub const TENANT: &str = "default";
 /// The authority that every cluster of the harness has.
 pub const AUTHORITY: &str = "factory";
 
-/// Asks for a change of state over that channel.
+/// Requests a state transition over `channel`.
 pub async fn change_state(
     channel: Channel,
     transition: v1::Transition,
@@ -48,7 +48,7 @@ pub async fn change_state(
     Ok(v1::credentials_client::CredentialsClient::new(channel).transition(request).await?.into_inner())
 }
 
-/// Issues a certificate with a generated key over that channel.
+/// Issues a certificate with a generated key over `channel`.
 pub async fn issue(channel: Channel, tenant: &str, authority: &str, device: &str) -> Result<Device> {
     let request = v1::IssueCertificateRequest {
         tenant: tenant.into(),
@@ -68,30 +68,30 @@ async fn request_certificate(channel: Channel, request: v1::IssueCertificateRequ
     Ok(Device { name, leaf: Leaf { chain, key }, certificate })
 }
 
-/// A certificate of ours with all that a test asks about it.
+/// A device with a certificate issued by the cluster.
 #[derive(Clone)]
 pub struct Device {
     /// The device's name.
     pub name: String,
-    /// What it presents.
+    /// The certificate chain and key that the device presents.
     pub leaf: Leaf,
-    /// As the control plane knows it.
+    /// The control plane's record of the certificate.
     pub certificate: v1::Certificate,
 }
 
 impl Device {
-    /// Its certificate, as a selector.
+    /// Returns a selector for the device's certificate.
     pub fn selector(&self) -> v1::selector::Selector {
         v1::selector::Selector::Fingerprint(self.certificate.fingerprint.clone())
     }
 }
 
-/// Where a broker is reached.
+/// The addresses of a broker.
 #[derive(Clone, Debug)]
 pub struct BrokerAddresses {
     /// MQTT over TLS.
     pub tls: SocketAddr,
-    /// Its other listeners.
+    /// The broker's other listeners.
     pub also: Vec<(ListenerKind, SocketAddr)>,
     /// Health and metrics.
     pub http: SocketAddr,
@@ -100,7 +100,7 @@ pub struct BrokerAddresses {
 /// The addresses of a cluster, and the first administrator's identity.
 #[derive(Clone)]
 pub struct Access {
-    /// The cluster authority: what clients trust.
+    /// The certificate of the cluster authority, which clients trust.
     pub root: CertificateDer<'static>,
     bundle: Bundle,
     bundle_path: PathBuf,
@@ -110,7 +110,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// With the bundle in that file. `folder` is for files of the test.
+    /// Loads the bundle at `bundle_path`. `folder` is the directory for the test's files.
     pub fn new(
         bundle_path: PathBuf,
         replicas: Vec<SocketAddr>,
@@ -124,17 +124,17 @@ impl Access {
         Ok(Access { root, bundle, bundle_path, replicas, brokers, folder: folder.to_owned() })
     }
 
-    /// A folder for files of the test.
+    /// The directory for the test's files.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// The first administrator.
+    /// The first administrator's bundle.
     pub fn bundle(&self) -> &Bundle {
         &self.bundle
     }
 
-    /// The file with that.
+    /// The path of the first administrator's bundle.
     pub fn bundle_path(&self) -> &Path {
         &self.bundle_path
     }
@@ -144,7 +144,7 @@ impl Access {
         self.brokers.len()
     }
 
-    /// Where replica `n` is reached by gRPC.
+    /// The gRPC address of replica `n`.
     pub fn replica(&self, n: usize) -> SocketAddr {
         self.replicas[n]
     }
@@ -159,7 +159,7 @@ impl Access {
         self.channel_as(n, &self.bundle.certificate, &self.bundle.key)
     }
 
-    /// A channel to replica `n` with that certificate and key, PEM.
+    /// A channel to replica `n` that authenticates with the given PEM certificate and key.
     pub fn channel_as(&self, n: usize, certificate: &str, key: &str) -> Result<Channel> {
         let tls = Tls::Mutual(Identity {
             certificates_pem: certificate.to_owned(),
@@ -169,7 +169,7 @@ impl Access {
         Ok(endpoint(&self.replicas[n].to_string(), &tls, Dial::default())?.connect_lazy())
     }
 
-    /// Makes an authority in the tenant `default`.
+    /// Creates an authority in the tenant `default`.
     pub async fn create_authority(&self, name: &str) -> Result<v1::Authority> {
         let request =
             v1::CreateAuthorityRequest { tenant: TENANT.into(), name: name.into(), ..Default::default() };
@@ -177,22 +177,22 @@ impl Access {
         client.create(request).await?.into_inner().authority.context("an authority is answered")
     }
 
-    /// Issues a certificate with a generated key by `factory`.
+    /// Issues a certificate with a generated key from the authority `factory`.
     pub async fn issue(&self, device: &str) -> Result<Device> {
         self.issue_by(AUTHORITY, device).await
     }
 
-    /// Issues a certificate with a generated key by that authority.
+    /// Issues a certificate with a generated key from `authority`.
     pub async fn issue_by(&self, authority: &str, device: &str) -> Result<Device> {
         self.issue_in(TENANT, authority, device).await
     }
 
-    /// Issues a certificate with a generated key in that tenant.
+    /// Issues a certificate with a generated key in `tenant`.
     pub async fn issue_in(&self, tenant: &str, authority: &str, device: &str) -> Result<Device> {
         issue(self.channel(0)?, tenant, authority, device).await
     }
 
-    /// As [`Access::issue`]; it is valid for so many milliseconds.
+    /// Like [`Access::issue`], but the certificate is valid for `ttl_ms` milliseconds.
     pub async fn issue_for(&self, device: &str, ttl_ms: u64) -> Result<Device> {
         let request = v1::IssueCertificateRequest {
             tenant: TENANT.into(),
@@ -204,7 +204,7 @@ impl Access {
         request_certificate(self.channel(0)?, request).await
     }
 
-    /// Registers a leaf as it is.
+    /// Registers an existing leaf certificate.
     pub async fn register(&self, device: &str, certificate: &[u8]) -> Result<v1::Certificate, Status> {
         let channel = self.channel(0).map_err(|error| Status::internal(error.to_string()))?;
         let request = v1::RegisterCertificateRequest {
@@ -216,12 +216,12 @@ impl Access {
         Ok(answer.into_inner().certificate.expect("a certificate is answered"))
     }
 
-    /// Gives a device of the tenant `default` a token that it has already.
+    /// Registers an existing token for a device in the tenant `default`.
     pub async fn create_token(&self, device: &str, text: &str) -> Result<v1::Token> {
         self.create_token_until(device, text, 0).await
     }
 
-    /// As [`Access::create_token`]; it ends at that time, in milliseconds since 1970. 0: it does not.
+    /// Like [`Access::create_token`], with an expiry in milliseconds since the Unix epoch. 0 means no expiry.
     pub async fn create_token_until(&self, device: &str, text: &str, not_after_ms: u64) -> Result<v1::Token> {
         let (tenant, device, text) = (TENANT.into(), device.into(), text.into());
         let request = v1::CreateTokenRequest { tenant, device, not_after_ms, text };
@@ -229,7 +229,7 @@ impl Access {
         client.create(request).await?.into_inner().token.context("a token is answered")
     }
 
-    /// Asks replica `n` for a change of state.
+    /// Requests a state transition from replica `n`.
     pub async fn transition(
         &self,
         n: usize,
@@ -241,7 +241,7 @@ impl Access {
         change_state(channel, transition, selector, dry_run).await
     }
 
-    /// Waits until the fence of a revision is complete; the last update.
+    /// Waits until the fence of a revision is complete, and returns the last update.
     pub async fn fence(&self, n: usize, revision: u64) -> Result<v1::FenceUpdate> {
         let mut client = v1::credentials_client::CredentialsClient::new(self.channel(n)?);
         let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
@@ -256,7 +256,7 @@ impl Access {
         tokio::time::timeout(mqtt::ANSWERS_WITHIN, listen).await.context("the fence did not complete")?
     }
 
-    /// How the fence of a revision stands now.
+    /// Returns the current state of a revision's fence.
     pub async fn first_fence_update(&self, n: usize, revision: u64) -> Result<v1::FenceUpdate> {
         let mut client = v1::credentials_client::CredentialsClient::new(self.channel(n)?);
         let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
@@ -264,7 +264,7 @@ impl Access {
         update.context("the fence says nothing")??.context("the fence ended at once")
     }
 
-    /// A change of state through replica `n`, and its fence.
+    /// Requests a state transition from replica `n` and waits for its fence.
     pub async fn change(
         &self,
         n: usize,
@@ -283,8 +283,9 @@ impl Access {
         self.fence(0, answer.revision).await
     }
 
-    /// Keeps sessions where the environment variable `REVOQ_SESSIONS` says, `node` or `replicated`. Without it nothing is set. A test
-    /// that is about one of the two sets `sessions` itself, after that.
+    /// Sets `sessions` to the value of `REVOQ_SESSIONS` (`node` or `replicated`), if that variable is set.
+    ///
+    /// A test that needs a specific mode sets `sessions` itself afterwards.
     pub async fn set_sessions(&self) -> Result<()> {
         if let Ok(keeping) = std::env::var("REVOQ_SESSIONS") {
             self.set("sessions", &keeping).await?;
@@ -292,7 +293,7 @@ impl Access {
         Ok(())
     }
 
-    /// Applies a policy to these clients and waits for its fence.
+    /// Applies a policy to `clients` and waits for its fence.
     pub async fn apply_policy(
         &self,
         name: &str,
@@ -332,7 +333,7 @@ impl Access {
         self.broker_at(n, ListenerKind::Tcp)
     }
 
-    /// Where broker `n` listens for that kind; the test must have asked for it.
+    /// The address of broker `n`'s listener of the given kind, which the test must have configured.
     pub fn broker_at(&self, n: usize, kind: ListenerKind) -> SocketAddr {
         let broker = &self.brokers[n];
         let also = broker.also.iter().find(|(other, _)| *other == kind).map(|(_, address)| *address);
@@ -340,24 +341,24 @@ impl Access {
         also.or(tls).expect("the test asked for this listener")
     }
 
-    /// Whether broker `n` says that it is ready, and what it says.
+    /// Returns whether broker `n` reports ready, and the response body.
     pub async fn readiness(&self, n: usize) -> Result<(bool, String)> {
         let (code, text) = http::get(self.brokers[n].http, "/readyz").await?;
         Ok((code == 200, text))
     }
 
-    /// TLS 1.2 and 1.3 with that leaf; a configuration, and so a ticket store, of its own.
+    /// Creates a TLS 1.2 and 1.3 configuration that presents `leaf` and has its own ticket store.
     pub fn tls(&self, leaf: Option<&Leaf>) -> Result<Arc<ClientConfig>> {
         mqtt::tls(&self.root, leaf, rustls::ALL_VERSIONS)
     }
 
-    /// Connects a device to broker `n`, 5.0.
+    /// Connects a device to broker `n` with MQTT 5.0.
     pub async fn connect(&self, n: usize, device: &Device, client_id: &str) -> Result<Client> {
         let attempt = self.try_connect(n, device, client_id).await?;
         attempt.map_err(|refused| anyhow::anyhow!("{client_id} is refused at broker {n}: {refused:?}"))
     }
 
-    /// As [`Access::connect`]; a refusal is a value.
+    /// Like [`Access::connect`], but returns a rejection as the inner error.
     pub async fn try_connect(
         &self,
         n: usize,
@@ -367,7 +368,7 @@ impl Access {
         Client::connect(self.broker(n), self.tls(Some(&device.leaf))?, Version::V5, client_id).await
     }
 
-    /// Writes PEM files of a device, `chain.pem` and `key.pem`, and the cluster's root as `root.pem`; their folder.
+    /// Writes a device's `chain.pem` and `key.pem` and the cluster's `root.pem`, and returns their directory.
     pub fn write_pem(&self, device: &Device) -> Result<PathBuf> {
         let folder = self.folder().join(&device.name);
         std::fs::create_dir_all(&folder)?;
@@ -379,7 +380,7 @@ impl Access {
         Ok(folder)
     }
 
-    /// `revoqctl` as the first administrator, to be run.
+    /// Builds a `revoqctl` command that runs as the first administrator.
     pub fn revoqctl_command(&self, arguments: &[&str]) -> Result<Command> {
         let mut command = Command::new(binary("revoqctl")?);
         command.args(arguments).env("REVOQ_CONTEXT", &self.bundle_path);
@@ -392,19 +393,19 @@ impl Access {
         run_with(&mut self.revoqctl_command(arguments)?).await
     }
 
-    /// As [`Access::revoqctl`], which must succeed; its standard output.
+    /// Like [`Access::revoqctl`], but requires success and returns the standard output.
     pub async fn revoqctl_ok(&self, arguments: &[&str]) -> Result<String> {
         let done = self.revoqctl(arguments).await?;
         anyhow::ensure!(done.code == 0, "revoqctl {arguments:?}: {done:?}");
         Ok(done.out)
     }
 
-    /// Waits until every broker has a link to every other. All must run.
+    /// Waits until every broker has a link to every other. All brokers must be running.
     pub async fn wait_linked(&self) -> Result<()> {
         self.wait_links(0..self.brokers(), self.brokers() - 1).await
     }
 
-    /// Waits until each of these brokers has links to so many others.
+    /// Waits until each of `brokers` has at least `links` mesh links.
     pub async fn wait_links(&self, brokers: Range<usize>, links: usize) -> Result<()> {
         until("the brokers have their links", LINKED_WITHIN, || async {
             for n in brokers.clone() {

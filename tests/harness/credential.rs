@@ -1,4 +1,4 @@
-//! A credential of any kind, for tests of what holds for all of them.
+//! A credential of any kind, for tests that apply to all kinds.
 
 use std::sync::Arc;
 
@@ -16,34 +16,34 @@ use crate::scram::set_password;
 
 const PASSWORD: &str = "pencil";
 
-/// What a credential is.
+/// The kind of a credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// One that was issued.
+    /// A certificate issued by the cluster.
     Certificate,
-    /// Said in CONNECT.
+    /// A password sent in CONNECT.
     Password,
-    /// The same.
+    /// A token sent as the username in CONNECT.
     Token,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Kind; 3] = [Kind::Certificate, Kind::Password, Kind::Token];
 }
 
-/// A credential of a device of its own. Those without a certificate need `client_certificate` to be optional.
+/// A credential with its own device. Passwords and tokens require `client_certificate` to be optional.
 pub struct Credential {
-    /// What it is.
+    /// The kind of credential.
     pub kind: Kind,
-    /// By which it is changed.
+    /// Selects the credential in state transitions.
     pub selector: Selector,
     certificate: Option<Device>,
     username: Option<String>,
 }
 
 impl Credential {
-    /// Of the device with that name in the tenant `default`.
+    /// Creates a credential for `device` in the tenant `default`.
     pub async fn new(access: &Access, kind: Kind, device: &str) -> Result<Credential> {
         let (mut certificate, mut username) = (None, None);
         let selector = match kind {
@@ -68,7 +68,7 @@ impl Credential {
         Ok(Credential { kind, selector, certificate, username })
     }
 
-    /// With its certificate, if it is one; these versions.
+    /// Returns a TLS configuration for `versions` that presents the certificate, if there is one.
     pub fn tls(
         &self,
         access: &Access,
@@ -77,7 +77,7 @@ impl Credential {
         mqtt::tls(&access.root, self.certificate.as_ref().map(|device| &device.leaf), versions)
     }
 
-    /// A CONNECT that says it, unless it is a certificate.
+    /// Builds a CONNECT that carries the password or token, if there is one.
     pub fn connect(&self, version: Version, client_id: &str) -> Result<Connect> {
         let mut connect = Connect { keepalive_s: 60, ..Connect::new(version, client_id.parse()?) };
         connect.username = self.username.as_ref().map(|username| username.parse()).transpose()?;
@@ -85,7 +85,7 @@ impl Credential {
         Ok(connect)
     }
 
-    /// Its own state, or why it is not shown.
+    /// Returns the credential's own state, or the status code of the failed query.
     pub async fn state(&self, access: &Access) -> Result<Result<v1::State, Code>> {
         let channel = access.channel(0)?;
         let shown = match &self.selector {

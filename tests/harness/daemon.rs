@@ -1,4 +1,4 @@
-//! One of our processes on a host: started, killed, stopped, continued, started again.
+//! A Revoq process on a host, which a test can start, kill, pause, resume and restart.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -15,12 +15,12 @@ use tokio::sync::Mutex;
 use crate::hosts::{Host, Hosts};
 use crate::wait::until;
 
-/// A signal that cannot be caught takes effect within this.
+/// Time limit for an uncatchable signal to take effect.
 const SIGNALLED_WITHIN: Duration = Duration::from_secs(10);
-/// Lines of each log that a test shows at its end; of a passing test nobody sees them.
+/// The number of log lines printed on drop. They are visible only if the test fails.
 const LINES_SHOWN: usize = 60;
 
-/// A program with its arguments. It is killed when this is dropped, and the end of its log is shown.
+/// A binary with its arguments. Dropping it kills the process and prints the tail of its log.
 pub struct Daemon {
     host: Host,
     program: Mutex<PathBuf>,
@@ -31,7 +31,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// A daemon that does not run yet; it logs to `log`, each start after the one before.
+    /// Creates a daemon without starting it. Every run appends to `log`.
     pub(crate) fn new(host: Host, program: PathBuf, log: PathBuf) -> Daemon {
         let (arguments, environment) = (Vec::new(), Vec::new());
         let program = Mutex::new(program);
@@ -43,12 +43,12 @@ impl Daemon {
         self.arguments.extend([name.into(), value.into()]);
     }
 
-    /// Adds a variable to every start.
+    /// Adds an environment variable to every start.
     pub(crate) fn variable(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Starts it; `more` variables are for this time only.
+    /// Starts the process. The environment variables in `more` apply to this run only.
     pub(crate) async fn start(&self, hosts: &Hosts, more: &[(&str, &str)]) -> Result<()> {
         let mut running = self.running.lock().await;
         ensure!(running.is_none(), "{} is running", self.host);
@@ -62,12 +62,12 @@ impl Daemon {
         Ok(())
     }
 
-    /// The next start is of another version of the program.
+    /// Replaces the binary for subsequent starts.
     pub async fn replace_program(&self, program: PathBuf) {
         *self.program.lock().await = program;
     }
 
-    /// Whether it was started and has not ended.
+    /// Whether the process was started and has not exited.
     pub async fn is_running(&self) -> Result<bool> {
         match &mut *self.running.lock().await {
             Some(child) => Ok(child.try_wait()?.is_none()),
@@ -75,17 +75,17 @@ impl Daemon {
         }
     }
 
-    /// Its resident memory in KiB.
+    /// The resident memory in KiB.
     pub async fn resident_kib(&self) -> Result<u64> {
         figure(&self.proc().await?, "VmRSS").with_context(|| self.host.to_string())
     }
 
-    /// Its peak resident memory in KiB.
+    /// The peak resident memory in KiB.
     pub async fn resident_peak_kib(&self) -> Result<u64> {
         figure(&self.proc().await?, "VmHWM").with_context(|| self.host.to_string())
     }
 
-    /// How often its threads have gone to sleep since they began.
+    /// The number of voluntary context switches, summed over all threads.
     pub async fn sleeps(&self) -> Result<u64> {
         let mut sleeps = 0;
         for thread in std::fs::read_dir(self.proc().await?.join("task"))? {
@@ -95,7 +95,7 @@ impl Daemon {
         Ok(sleeps)
     }
 
-    /// Processor time of all its threads so far.
+    /// The CPU time used so far, summed over all threads.
     pub async fn processor_time(&self) -> Result<Duration> {
         let mut nanoseconds = 0;
         for thread in std::fs::read_dir(self.proc().await?.join("task"))? {
@@ -111,26 +111,26 @@ impl Daemon {
         Ok(PathBuf::from(format!("/proc/{}", pid.with_context(|| self.not_running())?)))
     }
 
-    /// Ends it at once: SIGKILL. Returns when it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(&self) -> Result<()> {
         let mut child = self.running.lock().await.take().with_context(|| self.not_running())?;
         child.kill().await.with_context(|| format!("killing {}", self.host))
     }
 
-    /// Asks it to end in order: SIGTERM. Returns how it did.
+    /// Sends SIGTERM and returns the exit status.
     pub async fn terminate(&self, limit: Duration) -> Result<ExitStatus> {
         self.signal(Signal::TERM).await?;
         self.ended(limit).await
     }
 
-    /// Stops it where it is: SIGSTOP. Returns when no thread of it runs any more.
+    /// Sends SIGSTOP and waits until all threads have stopped.
     pub async fn pause(&self) -> Result<()> {
         let pid = self.signal(Signal::STOP).await?;
         let what = format!("{} stops", self.host);
         until(&what, SIGNALLED_WITHIN, || async { Ok(threads_are_stopped(pid)?.then_some(())) }).await
     }
 
-    /// Lets it run on: SIGCONT.
+    /// Sends SIGCONT.
     pub async fn resume(&self) -> Result<()> {
         self.signal(Signal::CONT).await.map(|_| ())
     }
@@ -138,14 +138,14 @@ impl Daemon {
     async fn signal(&self, signal: Signal) -> Result<Pid> {
         let running = self.running.lock().await;
         let child = running.as_ref().with_context(|| self.not_running())?;
-        // It is ours until it is waited for, so that the number cannot be another's.
+        // The PID cannot be reused until the child is reaped.
         let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let pid = pid.with_context(|| self.not_running())?;
         kill_process(pid, signal).with_context(|| format!("{signal:?} to {}", self.host))?;
         Ok(pid)
     }
 
-    /// Waits until it has ended by itself, and says how.
+    /// Waits for the process to exit, and returns the exit status.
     pub async fn ended(&self, limit: Duration) -> Result<ExitStatus> {
         let what = format!("{} ends", self.host);
         let status = until(&what, limit, || async {
@@ -159,17 +159,17 @@ impl Daemon {
         Ok(status)
     }
 
-    /// All that it has logged, each start after the one before.
+    /// Returns the log of all runs.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// How much it has logged, for [`Daemon::log_since`].
+    /// The length of the log in bytes, for [`Daemon::log_since`].
     pub fn log_length(&self) -> usize {
         self.log().len()
     }
 
-    /// What it has logged after the first `length` bytes.
+    /// Returns the log after the first `length` bytes.
     pub fn log_since(&self, length: usize) -> String {
         self.log().split_off(length)
     }
@@ -186,7 +186,7 @@ impl Drop for Daemon {
         let shown = &lines[lines.len().saturating_sub(LINES_SHOWN)..];
         eprintln!("--- {}: the last {} of {} lines", self.host, shown.len(), lines.len());
         shown.iter().for_each(|line| eprintln!("{line}"));
-        // A folder or a namespace can be removed only when the process has let go of it.
+        // A directory or namespace can be removed only after the process has released it.
         if let Some(child) = self.running.get_mut()
             && child.start_kill().is_ok()
         {
@@ -203,7 +203,7 @@ fn threads_are_stopped(pid: Pid) -> Result<bool> {
     let tasks = Path::new("/proc").join(pid.as_raw_nonzero().to_string()).join("task");
     for task in std::fs::read_dir(tasks)? {
         let stat = std::fs::read_to_string(task?.path().join("stat")).unwrap_or_default();
-        // The state comes after the name, which is in parentheses and may hold anything.
+        // The state follows the name, which is in parentheses and may contain any character.
         let state = stat.rsplit(')').next().and_then(|rest| rest.trim_start().chars().next());
         if state.is_some_and(|state| state != 'T') {
             return Ok(false);
@@ -212,7 +212,7 @@ fn threads_are_stopped(pid: Pid) -> Result<bool> {
     Ok(true)
 }
 
-/// How a process ended, in words.
+/// Describes an exit status.
 pub fn how(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit code {code}"),
@@ -221,7 +221,7 @@ pub fn how(status: ExitStatus) -> String {
     }
 }
 
-/// A number in the `status` of a process or thread, by its folder in `/proc`.
+/// Reads a number from the `status` file in the `/proc` directory of a process or thread.
 fn figure(folder: &Path, name: &str) -> Result<u64> {
     let status = std::fs::read_to_string(folder.join("status"))?;
     let value = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));

@@ -1,4 +1,4 @@
-//! A disk that can be filled: a tmpfs of its own.
+//! A dedicated tmpfs that a test can fill.
 
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -10,13 +10,13 @@ use tokio::time::sleep;
 
 const FILL_EVERY: Duration = Duration::from_millis(100);
 
-/// A small file system mounted on a folder, until dropped.
+/// A small file system, unmounted on drop.
 pub struct SmallDisk {
     path: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts it. `None`, with a word on standard error, where the right for that is missing.
+    /// Mounts the file system. Without permission, prints a note to standard error and returns `None`.
     pub fn mount(path: &Path, bytes: u64) -> Result<Option<SmallDisk>> {
         let options = std::ffi::CString::new(format!("size={bytes},mode=0700"))?;
         match mount("revoq-tests", path, "tmpfs", MountFlags::empty(), &*options) {
@@ -29,7 +29,7 @@ impl SmallDisk {
         }
     }
 
-    /// Fills what is free with a file that is not the processes'.
+    /// Fills the free space with a ballast file.
     fn fill(&self) -> Result<()> {
         let space = rustix::fs::statvfs(&self.path)?;
         let mut file = std::fs::File::options().append(true).create(true).open(self.ballast())?;
@@ -38,7 +38,7 @@ impl SmallDisk {
         while rest > 0 {
             let count = usize::try_from(rest).unwrap_or(usize::MAX).min(block.len());
             match file.write_all(&block[..count]) {
-                // Somebody else took it.
+                // Another writer took the remaining space.
                 Err(error) if error.kind() == ErrorKind::StorageFull => break,
                 written => written?,
             }
@@ -47,7 +47,7 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Fills it again and again: a process may have reserved what it gives back. Returns only if that fails.
+    /// Refills the disk repeatedly, because a process may release reserved space. Returns only on failure.
     pub async fn keep_full(&self) -> anyhow::Error {
         loop {
             if let Err(error) = self.fill() {
@@ -57,7 +57,7 @@ impl SmallDisk {
         }
     }
 
-    /// Frees what [`SmallDisk::keep_full`] took.
+    /// Frees the space used by [`SmallDisk::keep_full`].
     pub fn free(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.ballast())?)
     }
@@ -69,7 +69,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A process that was just killed may hold it for a moment: it goes when nobody does.
+        // A process that was just killed may still be using the mount, so unmount lazily.
         if let Err(error) = unmount(&self.path, UnmountFlags::DETACH) {
             eprintln!("{} stays mounted: {error}", self.path.display());
         }

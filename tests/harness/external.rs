@@ -1,4 +1,4 @@
-//! An authority of somebody else: a factory's, say, whose devices are registered here.
+//! An external authority, such as a factory's CA, whose devices are registered with the cluster.
 
 use anyhow::Result;
 use rcgen::{
@@ -11,25 +11,25 @@ use crate::mqtt::Leaf;
 
 /// A certificate authority with its key.
 pub struct ExternalAuthority {
-    /// Its certificate, and those above it.
+    /// The authority's certificate, followed by those of its issuers.
     pub chain: Vec<CertificateDer<'static>>,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl ExternalAuthority {
-    /// A root of that common name.
+    /// Creates a root authority with the given common name.
     pub fn root(name: &str) -> Result<ExternalAuthority> {
         let (params, key) = authority(name)?;
         let chain = vec![params.self_signed(&key)?.der().clone()];
         Ok(ExternalAuthority { chain, issuer: Issuer::new(params, key) })
     }
 
-    /// An authority below this one.
+    /// Creates an intermediate authority signed by this one.
     pub fn intermediate(&self, name: &str) -> Result<ExternalAuthority> {
         self.intermediate_with(name, |_| {})
     }
 
-    /// An authority below this one, as `change` makes it.
+    /// Creates an intermediate authority whose parameters are adjusted by `change`.
     pub fn intermediate_with(
         &self,
         name: &str,
@@ -42,12 +42,12 @@ impl ExternalAuthority {
         Ok(ExternalAuthority { chain, issuer: Issuer::new(params, key) })
     }
 
-    /// A device's certificate with that serial number, and its key.
+    /// Issues a device certificate and key with the given serial number.
     pub fn leaf(&self, name: &str, serial: u64) -> Result<Leaf> {
         self.leaf_with(name, |params| params.serial_number = Some(SerialNumber::from(serial)))
     }
 
-    /// A device's certificate as `change` makes it, and its key.
+    /// Issues a device certificate and key, with parameters adjusted by `change`.
     pub fn leaf_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Result<Leaf> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
@@ -58,7 +58,7 @@ impl ExternalAuthority {
         Ok(Leaf { chain: vec![certificate.der().clone()], key })
     }
 
-    /// The authority's own certificate, PEM.
+    /// The authority's own certificate in PEM format.
     pub fn pem(&self) -> String {
         pem::encode(pem::CERTIFICATE, &self.chain[0])
     }

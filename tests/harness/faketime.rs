@@ -1,4 +1,4 @@
-//! Wrong wall clocks for real processes, through libfaketime.
+//! Skews the wall clocks of real processes with libfaketime.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 
 use crate::fleet::Fleet;
 
-/// The wall clock of one replica, which a test can set while the replica runs. Its monotonic clocks stay true.
+/// The wall clock of one replica, which a test can set at run time. Monotonic clocks are unaffected.
 pub struct FakeClock {
     file: PathBuf,
 }

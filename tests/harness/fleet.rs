@@ -1,4 +1,4 @@
-//! A cluster of real processes, `revoq-control` and `revoq-broker`, each on a host of its own.
+//! A cluster of real `revoq-control` and `revoq-broker` processes, each on its own host.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -19,46 +19,47 @@ use crate::http;
 use crate::process::binary;
 use crate::wait::until;
 
-/// A process serves within this, on the busiest machine.
+/// Time limit for a process to start serving, even under heavy load.
 const STARTS_WITHIN: Duration = Duration::from_secs(60);
 const GRPC: u16 = 9440;
 const MQTT: u16 = 8883;
 const HTTP: u16 = 7480;
 const TOKEN_TTL_MS: u64 = 24 * 60 * 60 * 1_000;
-/// Of a small disk: room for the log's files as RocksDB lays them out beforehand, in both stores.
+/// The size of a small disk: enough for the log files that RocksDB preallocates in both stores.
 const DISK_BYTES: u64 = 384 * 1024 * 1024;
 
-/// Of replicas that are told of each other.
+/// The shared secret of statically configured replicas.
 pub const SECRET: &str = "of replicas in tests, which need not be random";
 const BROKER_SECRET: &str = "of broker nodes in tests, which need not be random";
 
-/// What to start.
+/// The configuration of a fleet.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// 1 or more.
+    /// The number of replicas, at least 1.
     pub replicas: usize,
-    /// 0 or more.
+    /// The number of brokers, which may be 0.
     pub brokers: usize,
-    /// Settings of the cluster, in force before the first broker joins.
+    /// Cluster settings, applied before the first broker joins.
     pub settings: Vec<(&'static str, &'static str)>,
-    /// Replicas are told of each other, and find out by themselves who founds the cluster. Brokers join by a secret.
+    /// Whether replicas get a static peer list and bootstrap the cluster themselves. Brokers then join with a
+    /// secret.
     pub is_told: bool,
-    /// One of those, from 0, is killed so long after the start, and started again.
+    /// The index of such a replica to kill and restart, and the delay after startup.
     pub interrupted: Option<(usize, Duration)>,
-    /// Variables of every replica.
+    /// Environment variables for every replica.
     pub replica_environment: Vec<(&'static str, &'static str)>,
-    /// Variables of every broker.
+    /// Environment variables for every broker.
     pub broker_environment: Vec<(&'static str, &'static str)>,
-    /// What brokers serve beside MQTT over TLS.
+    /// Broker listeners in addition to MQTT over TLS.
     pub also: Vec<ListenerKind>,
-    /// Hosts that run another program than the one that was built with the tests.
+    /// Hosts that run a different binary from the one built with the tests.
     pub programs: Vec<(Host, PathBuf)>,
-    /// A replica, from 0, with a small disk of its own, where the test may mount one.
+    /// The index of a replica that gets its own small disk, if the test has permission to mount one.
     pub small_disk: Option<usize>,
 }
 
 impl Default for Plan {
-    /// Three replicas and two brokers, with a lease and a grace of one second each.
+    /// Three replicas and two brokers, with a lease and a grace period of one second each.
     fn default() -> Plan {
         Plan {
             replicas: 3,
@@ -81,7 +82,7 @@ impl Plan {
         other.map_or_else(|| binary(built), |(_, program)| Ok(program.clone()))
     }
 
-    /// One replica and one broker, which serves these as well.
+    /// One replica and one broker, with the additional listeners `also`.
     pub fn single(client_certificate: &'static str, also: impl Into<Vec<ListenerKind>>) -> Plan {
         let settings = vec![("client_certificate", client_certificate)];
         Plan { replicas: 1, brokers: 1, settings, also: also.into(), ..Plan::default() }
@@ -102,12 +103,13 @@ struct Broker {
     http: Listener,
 }
 
-/// A running cluster with one authority, `factory`, in the tenant `default`. It is used as its [`Access`]. Everything
-/// can be done through a shared reference, so that faults can be injected beside a workload.
+/// A running cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`Access`].
+///
+/// All operations take a shared reference, so that faults can be injected while a workload runs.
 pub struct Fleet {
     access: Access,
     broker_token: String,
-    // Processes end before their hosts and folders go: fields are dropped in order.
+    // Fields are dropped in order, so processes exit before their hosts and directories are removed.
     replicas: Vec<Replica>,
     brokers: Vec<Broker>,
     hosts: Hosts,
@@ -125,7 +127,7 @@ impl Deref for Fleet {
 }
 
 impl Fleet {
-    /// Starts it; returns when every replica votes and every broker is ready.
+    /// Starts the cluster, and waits until every replica is a voter and every broker is ready.
     pub async fn start(plan: Plan) -> Result<Fleet> {
         ensure!(plan.replicas > 0, "a cluster has a replica");
         let folder = TempDir::with_prefix("revoq-")?;
@@ -173,7 +175,7 @@ impl Fleet {
         until("the first replica leads", STARTS_WITHIN, serves).await?;
         self.create_authority(AUTHORITY).await?;
         if plan.programs.is_empty() {
-            // An older program may not know the setting.
+            // An older binary may not know the setting.
             self.set_sessions().await?;
         }
         for (key, value) in &plan.settings {
@@ -208,17 +210,17 @@ impl Fleet {
         &self.brokers[n].daemon
     }
 
-    /// The data folder of replica `n`.
+    /// The data directory of replica `n`.
     pub fn data(&self, n: usize) -> &Path {
         &self.replicas[n].data
     }
 
-    /// The replica, from 0, that has a small disk, with that.
+    /// The index of the replica that has a small disk, and the disk.
     pub fn small_disk(&self) -> Option<(usize, &SmallDisk)> {
         self.small_disk.as_ref().map(|(n, disk)| (*n, disk))
     }
 
-    /// A token for `uses` nodes of that kind, made at replica `n`; 0: any number of brokers.
+    /// Creates a join token for `uses` nodes of `kind` at replica `n`. 0 allows any number of brokers.
     async fn token(&self, n: usize, kind: v1::NodeKind, uses: u32) -> Result<String> {
         let request = v1::CreateJoinTokenRequest { kind: kind.into(), uses, ttl_ms: TOKEN_TTL_MS };
         let mut client = v1::cluster_client::ClusterClient::new(self.channel(n)?);
@@ -235,7 +237,8 @@ impl Fleet {
         http::page(self.replicas[n].http.reached, "/metrics").await
     }
 
-    /// Starts replica `n`, which is not running: from its data folder, or by joining the others where that is empty.
+    /// Starts the stopped replica `n` from its data directory, or joins the cluster if the directory is
+    /// empty.
     pub async fn start_replica(&self, n: usize) -> Result<()> {
         let replica = &self.replicas[n];
         if self.is_told || replica.data.join("node.toml").exists() {
@@ -248,13 +251,13 @@ impl Fleet {
         replica.daemon.start(&self.hosts, &join).await
     }
 
-    /// Starts replica `n`, which is not running, with further variables.
+    /// Starts the stopped replica `n` with additional environment variables.
     pub async fn start_replica_with(&self, n: usize, variables: &[(&str, &str)]) -> Result<()> {
         self.replicas[n].daemon.start(&self.hosts, variables).await
     }
 
-    /// Removes replica `n`, which is not running, from the cluster, and empties its data folder: its next start joins
-    /// anew.
+    /// Removes the stopped replica `n` from the cluster and empties its data directory, so that it joins as a
+    /// new member on its next start.
     pub async fn wipe_replica(&self, n: usize) -> Result<()> {
         ensure!(!self.replicas[n].daemon.is_running().await?, "replica {n} is running");
         let leader = self.leader().await?;
@@ -263,7 +266,7 @@ impl Fleet {
         let row = status.nodes.iter().find(|node| node.name == name).context("it is a member")?;
         let request = v1::RemoveNodeRequest { node: row.node };
         v1::cluster_client::ClusterClient::new(self.channel(leader)?).remove_node(request).await?;
-        // The folder itself may be a mount.
+        // The directory itself may be a mount point.
         for entry in std::fs::read_dir(&self.replicas[n].data)? {
             let path = entry?.path();
             if path.is_dir() { std::fs::remove_dir_all(path)? } else { std::fs::remove_file(path)? }
@@ -271,7 +274,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Stops replica `n`, starts it with today's program, and waits until the cluster is ready.
+    /// Restarts replica `n` with the current binary, and waits until the cluster is ready.
     pub async fn upgrade_replica(&self, n: usize) -> Result<()> {
         self.replica_process(n).terminate(STARTS_WITHIN).await?;
         self.replica_process(n).replace_program(binary("revoq-control")?).await;
@@ -279,7 +282,7 @@ impl Fleet {
         self.wait_ready().await
     }
 
-    /// Stops broker `n`, starts it with today's program, and waits until it is ready.
+    /// Restarts broker `n` with the current binary, and waits until it is ready.
     pub async fn upgrade_broker(&self, n: usize) -> Result<()> {
         self.broker_process(n).terminate(STARTS_WITHIN).await?;
         self.broker_process(n).replace_program(binary("revoq-broker")?).await;
@@ -295,7 +298,7 @@ impl Fleet {
         self.brokers[n].daemon.start(&self.hosts, &token).await
     }
 
-    /// The replicas that run, whether or not they answer.
+    /// The replicas that are running, whether or not they respond.
     pub async fn running_replicas(&self) -> Result<Vec<usize>> {
         let mut running = Vec::new();
         for (n, replica) in self.replicas.iter().enumerate() {
@@ -306,12 +309,12 @@ impl Fleet {
         Ok(running)
     }
 
-    /// The number, from 0, of the replica that leads; waits until a majority of all replicas says so.
+    /// Waits until a majority of all replicas agrees on a leader, and returns its index.
     pub async fn leader(&self) -> Result<usize> {
         until("a majority knows a leader", STARTS_WITHIN, || async { self.known_leader().await }).await
     }
 
-    /// The number, from 0, of a replica that says that it leads the log of messages.
+    /// The index of a replica that reports being the leader of the message log.
     pub async fn messages_leader(&self) -> Option<usize> {
         for n in 0..self.replicas.len() {
             if self.replica_metric(n, "revoq_control_messages_leader").await.is_ok_and(|leads| leads == 1.0) {
@@ -338,7 +341,7 @@ impl Fleet {
             .and_then(|(name, _)| (0..self.replicas.len()).find(|n| Host::Replica(*n).to_string() == name)))
     }
 
-    /// Waits until every running replica votes or leads and every running broker is ready.
+    /// Waits until every running replica is a voter or the leader, and every running node is ready.
     pub async fn wait_ready(&self) -> Result<()> {
         let running = self.running_replicas().await?;
         until("every replica votes", STARTS_WITHIN, || async {
@@ -364,7 +367,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Whether replica `n` says that it is ready.
+    /// Whether replica `n` reports ready.
     pub async fn replica_ready(&self, n: usize) -> bool {
         answers(self.replicas[n].http, "/readyz").await
     }
@@ -380,8 +383,9 @@ impl Fleet {
         until(&format!("{} is ready", Host::Broker(n)), limit, ready).await
     }
 
-    /// Waits until every running replica stands at the same revision, and gives that and the digest, which must be the
-    /// same too. Changes must have ended.
+    /// Waits until all running replicas are at the same revision, and returns it with the digest.
+    ///
+    /// Fails if the digests differ. No changes may be in progress.
     pub async fn agreed(&self, limit: Duration) -> Result<(u64, Vec<u8>)> {
         let running = self.running_replicas().await?;
         let last = until("all replicas stand at one revision", limit, || async {
@@ -397,7 +401,7 @@ impl Fleet {
     }
 }
 
-/// Tells each replica of all.
+/// Configures every replica with the full peer list and the secrets.
 fn tell(replicas: &mut [Replica]) {
     let address = |(n, replica): (usize, &Replica)| format!("{}={}", Host::Replica(n), replica.grpc.reached);
     let all = replicas.iter().enumerate().map(address).collect::<Vec<_>>().join(",");
@@ -447,14 +451,14 @@ impl Broker {
         daemon.flag("--tls-listen", tls.listen.to_string());
         daemon.flag("--http-listen", http.listen.to_string());
         daemon.flag("--tls-names", "localhost");
-        // Whatever the machine has: with several threads, and with one, which schedules otherwise.
+        // Cover both multi-threaded and single-threaded scheduling, regardless of the CPU count.
         daemon.flag("--worker-threads", if n.is_multiple_of(2) { "2" } else { "1" });
         let mut also = Vec::new();
         for kind in plan.also.iter().copied() {
             let (flag, port) = flag(kind);
             let mut listener = hosts.listener(host, port).await?;
             if kind == ListenerKind::Quic {
-                // Relays are for TCP.
+                // Relays support only TCP.
                 listener.reached = listener.listen;
             }
             daemon.flag(flag, listener.listen.to_string());
@@ -465,7 +469,7 @@ impl Broker {
     }
 }
 
-/// Where a kind of listener listens, and at which port if its host has an address of its own.
+/// Returns the flag for a listener kind, and the port to use if the host has its own address.
 fn flag(kind: ListenerKind) -> (&'static str, u16) {
     match kind {
         ListenerKind::Tcp => ("--tcp-listen", 1883),
@@ -480,7 +484,7 @@ fn flag(kind: ListenerKind) -> (&'static str, u16) {
 async fn found(replicas: &[Replica], brokers: &[Broker], folder: &Path) -> Result<Access> {
     let first = replicas[0].data.join("administrator.toml");
     until("the first replica founds the cluster", STARTS_WITHIN, || async {
-        // The folder is complete, and with it the bundle, when this is there.
+        // Once this file exists, the directory is complete, including the bundle.
         Ok(replicas[0].data.join("node.toml").is_file().then_some(()))
     })
     .await?;

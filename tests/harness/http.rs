@@ -1,4 +1,4 @@
-//! The pages that our processes serve to operators over plain HTTP.
+//! A client for the monitoring pages that Revoq processes serve over plain HTTP.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub async fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
     Ok((code.with_context(|| format!("no status code in {head:?}"))?, body.to_owned()))
 }
 
-/// The body of a page that must be there.
+/// Returns the body of a page. Fails unless the status is 200.
 pub async fn page(address: SocketAddr, path: &str) -> Result<String> {
     let (code, body) = get(address, path).await?;
     ensure!(code == 200, "http://{address}{path}: {code}: {body}");

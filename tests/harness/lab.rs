@@ -1,4 +1,4 @@
-//! A cluster of a test's own within the test's process, in its own folder, on free ports.
+//! An in-process cluster for one test, with its own directory and free ports.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Deref;
@@ -10,14 +10,14 @@ use tempfile::TempDir;
 
 use crate::access::{AUTHORITY, Access, BrokerAddresses};
 
-/// What brokers serve beside MQTT over TLS.
+/// Broker listeners in addition to MQTT over TLS.
 const LISTENERS: [ListenerKind; 4] =
     [ListenerKind::Tcp, ListenerKind::WebSocket, ListenerKind::SecureWebSocket, ListenerKind::Quic];
 
-/// Of one more listener: where topics hold the tokens of clients that show nothing.
+/// The topic pattern that carries the token of a client without other credentials, on the extra listeners.
 const TOPIC_TOKEN: &str = "kp1/+/+/{token}/#";
 
-/// A cluster with one authority, `factory`, in the tenant `default`. It is used as its [`Access`].
+/// A cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`Access`].
 pub struct Lab {
     /// The replicas and brokers.
     pub cluster: Cluster,
@@ -34,7 +34,7 @@ impl Deref for Lab {
 }
 
 impl Lab {
-    /// Starts it, ready.
+    /// Starts a new cluster and waits until it is ready.
     pub async fn start(replicas: usize, brokers: usize) -> Result<Lab> {
         let folder = TempDir::new()?;
         let lab = Lab::open(folder, replicas, brokers).await?;
@@ -43,7 +43,7 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Starts what is in the folder `data` of that folder, or a new cluster.
+    /// Starts the cluster stored in the subdirectory `data` of `folder`, or a new one.
     pub async fn open(folder: TempDir, replicas: usize, brokers: usize) -> Result<Lab> {
         let data = folder.path().join("data");
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -67,19 +67,19 @@ impl Lab {
         Ok(Lab { cluster, access, folder })
     }
 
-    /// Where broker `n` serves that kind; each but MQTT over TLS at another port after a restart.
+    /// The address of broker `n`'s listener of `kind`. A restart changes the port, except for MQTT over TLS.
     pub fn address(&self, n: usize, kind: ListenerKind) -> Result<SocketAddr> {
         let addresses = self.cluster.broker(n)?.addresses();
         let found = addresses.iter().find(|(served, _)| *served == kind);
         found.map(|(_, address)| *address).with_context(|| format!("broker {n} does not serve {kind:?}"))
     }
 
-    /// Where replica `n` serves REST.
+    /// The REST address of replica `n`.
     pub fn rest(&self, n: usize) -> Result<SocketAddr> {
         self.cluster.replica(n)?.web_address().context("every replica of a lab serves REST")
     }
 
-    /// Where clients of broker `n` may have their tokens in topics, [`TOPIC_TOKEN`], over TLS.
+    /// The address of broker `n`'s TLS listener that accepts tokens in topics matching [`TOPIC_TOKEN`].
     pub fn topic_token_address(&self, n: usize) -> Result<SocketAddr> {
         let addresses = self.cluster.broker(n)?.addresses();
         let found = addresses.iter().rfind(|(served, _)| *served == ListenerKind::Tls);
@@ -93,7 +93,7 @@ impl Lab {
         found.map(|(_, address)| *address).context("a lab has that listener")
     }
 
-    /// Stops every process part and starts all of them from their folders.
+    /// Stops all replicas and brokers, and restarts them from their directories.
     pub async fn restart(self) -> Result<Lab> {
         let (replicas, brokers) = (self.cluster.layout().replicas.len(), self.cluster.layout().brokers.len());
         self.cluster.shutdown().await;

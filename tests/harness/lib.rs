@@ -1,6 +1,7 @@
-//! What the tests share: clusters within the test's process, clusters of real processes on hosts of their own, an MQTT
-//! client that shows what the wire says, programs that we did not write, predicates with a time
-//! limit; and a check of what was answered.
+//! The shared test harness.
+//!
+//! It provides in-process clusters, clusters of real processes on separate hosts, a wire-level MQTT client,
+//! runners for third-party programs, polling with timeouts, and a history checker.
 
 pub mod access;
 pub mod credential;

@@ -1,4 +1,4 @@
-//! One connection of a client: packets both ways, and every way to end it.
+//! A client connection that exchanges packets and can be closed in various ways.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use crate::transports::{self, Wire};
 /// Small, so that a client that does not read is soon noticed by the broker.
 const RECEIVE_BUFFER: u32 = 16 * 1024;
 const PACKET_MAX: u32 = 1024 * 1024;
-/// The broker takes what a client sends within this, on the busiest machine.
+/// Time limit for the broker to accept a write, even under heavy load.
 const TAKEN_WITHIN: Duration = Duration::from_secs(20);
 
 /// How a client reaches the broker.
@@ -29,7 +29,7 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(20);
 pub enum Route {
     /// Plain TCP.
     Tcp(SocketAddr),
-    /// TLS by this configuration.
+    /// TLS with the given configuration.
     Tls(SocketAddr, Arc<ClientConfig>),
     /// Any transport.
     Over(ListenerKind, SocketAddr, Arc<ClientConfig>),
@@ -43,7 +43,7 @@ enum Stream {
     Wire(Wire),
 }
 
-/// See the module.
+/// A packet-level connection to a broker.
 pub struct Link {
     stream: Stream,
     version: Version,
@@ -51,7 +51,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Connects. CONNECT is for the caller to send.
+    /// Opens the transport. The caller sends CONNECT.
     pub async fn open(route: &Route, version: Version) -> io::Result<Link> {
         let stream = match route {
             Route::Tcp(address) => Stream::Tcp(Link::connect(address).await?),
@@ -82,7 +82,7 @@ impl Link {
         self.send_bytes(&bytes).await
     }
 
-    /// Half of a packet, and never the rest.
+    /// Sends only the first half of a packet.
     pub async fn send_half(&mut self, packet: &Packet) -> io::Result<()> {
         let bytes = self.encode(std::slice::from_ref(packet))?;
         self.send_bytes(&bytes[..bytes.len() / 2]).await
@@ -96,7 +96,7 @@ impl Link {
         Ok(bytes)
     }
 
-    /// Sends bytes, whatever they are.
+    /// Sends arbitrary bytes.
     pub async fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         let send = async {
             match &mut self.stream {
@@ -111,7 +111,7 @@ impl Link {
         timeout(TAKEN_WITHIN, send).await.map_err(|_| io::Error::other("the broker does not read"))?
     }
 
-    /// The next packet; `None` at the end of the stream. Nothing is lost where this is not awaited to its end.
+    /// Reads the next packet, or `None` at end of stream. Cancel safe.
     pub async fn read(&mut self) -> io::Result<Option<Packet>> {
         loop {
             if let Peek::Frame(size) = peek(&self.buffer, PACKET_MAX).map_err(io::Error::other)? {
@@ -129,7 +129,7 @@ impl Link {
         }
     }
 
-    /// What can be read at once; empty at the end of the stream, which a reset is as well.
+    /// Reads the next available bytes. The result is empty at end of stream or after a reset.
     pub async fn read_bytes(&mut self) -> BytesMut {
         let mut bytes = std::mem::take(&mut self.buffer);
         if bytes.is_empty() {
@@ -145,9 +145,9 @@ impl Link {
         bytes
     }
 
-    /// Ends the connection in order: what was sent arrives, and then the end.
+    /// Closes the connection gracefully, so that all sent data arrives.
     pub async fn close(mut self) {
-        // That the broker has closed before is no matter here.
+        // The broker may already have closed the connection.
         let _ = match &mut self.stream {
             Stream::Tcp(stream) => stream.shutdown().await,
             Stream::Tls(stream) => stream.shutdown().await,
@@ -155,12 +155,12 @@ impl Link {
         };
     }
 
-    /// Ends the connection by a reset: what is under way is lost.
+    /// Resets the connection, discarding data in flight.
     pub fn reset(self) {
         let socket = match &self.stream {
             Stream::Tcp(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
-            // Its task closes it.
+            // Dropping the stream closes the transport.
             Stream::Wire(_) => return,
         };
         let _ = socket.set_zero_linger();

@@ -1,4 +1,4 @@
-//! A client that shows what the wire says: reason codes, alerts, bytes after a cut.
+//! A client that exposes wire-level details: reason codes, TLS alerts, and bytes received after a cut.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Long enough for a busy machine; what takes longer hangs.
+/// Long enough for a busy machine. Anything slower is considered hung.
 pub const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 const PACKET_MAX: u32 = 32 * 1024 * 1024;
 
-/// A certificate with its key, both as a client presents them.
+/// A client certificate chain and its key.
 pub struct Leaf {
     /// DER, leaf first.
     pub chain: Vec<CertificateDer<'static>>,
-    /// Its key.
+    /// The private key.
     pub key: PrivateKeyDer<'static>,
 }
 
@@ -58,7 +58,7 @@ pub fn tls(
     }))
 }
 
-/// PUBLISH: with a packet identifier at QoS 1, without one at QoS 0.
+/// Builds a PUBLISH, at QoS 1 if `packet_id` is given and at QoS 0 otherwise.
 pub fn message(topic: &str, payload: &str, packet_id: Option<PacketId>) -> Result<Packet> {
     Ok(Packet::Publish(Publish {
         dup: false,
@@ -71,8 +71,9 @@ pub fn message(topic: &str, payload: &str, packet_id: Option<PacketId>) -> Resul
     }))
 }
 
-/// CONNECT with a username and perhaps a password. The broker node assigns a client id: one made of a token would be found in
-/// logs.
+/// Builds a CONNECT with a username and an optional password.
+///
+/// The broker node assigns the client identifier, because one derived from a token would appear in logs.
 pub fn login(version: Version, username: &str, password: Option<&str>) -> Result<Connect> {
     let mut connect = Connect { keepalive_s: 60, ..Connect::new(version, "".parse()?) };
     connect.username = Some(username.parse()?);
@@ -80,7 +81,7 @@ pub fn login(version: Version, username: &str, password: Option<&str>) -> Result
     Ok(connect)
 }
 
-/// Why a client is not let in.
+/// The reason a client was rejected.
 #[derive(Debug)]
 pub enum Refused {
     /// The connection ended before CONNACK; the text names the alert.
@@ -94,11 +95,11 @@ pub enum Refused {
 pub enum End {
     /// DISCONNECT with this code, then the end of the stream.
     Disconnect(ReasonCode),
-    /// The stream just ended, or was reset.
+    /// The stream was closed or reset without DISCONNECT.
     Silent,
 }
 
-/// A connected MQTT client, over TLS or what else carries bytes.
+/// A connected MQTT client, over TLS or any other byte stream.
 pub struct Client<S = TlsStream<TcpStream>> {
     stream: S,
     version: Version,
@@ -108,7 +109,7 @@ pub struct Client<S = TlsStream<TcpStream>> {
 }
 
 impl Client {
-    /// Connects and waits for CONNACK. A refusal is a value, everything else an error.
+    /// Connects and waits for CONNACK. A rejection is the inner error, and any other failure the outer one.
     pub async fn connect(
         address: SocketAddr,
         config: Arc<ClientConfig>,
@@ -119,7 +120,7 @@ impl Client {
         Client::connect_with(address, config, connect).await
     }
 
-    /// Connects with a CONNECT of one's own.
+    /// Connects with a custom CONNECT.
     pub async fn connect_with(
         address: SocketAddr,
         config: Arc<ClientConfig>,
@@ -128,18 +129,18 @@ impl Client {
         Client::connect_over(secure(address, config), connect).await
     }
 
-    /// Was the TLS session resumed?
+    /// Whether the TLS session was resumed.
     pub fn is_resumed(&self) -> bool {
         self.stream.get_ref().1.handshake_kind() == Some(rustls::HandshakeKind::Resumed)
     }
 
-    /// The bare connection, for tests that misbehave.
+    /// Returns the underlying stream, for tests that violate the protocol.
     pub fn into_stream(self) -> TlsStream<TcpStream> {
         self.stream
     }
 }
 
-/// A TLS connection to a listener.
+/// Opens a TLS connection to a listener.
 pub async fn secure(address: SocketAddr, config: Arc<ClientConfig>) -> std::io::Result<TlsStream<TcpStream>> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
@@ -148,7 +149,7 @@ pub async fn secure(address: SocketAddr, config: Arc<ClientConfig>) -> std::io::
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
-    /// Connects over what `open` brings.
+    /// Connects over the stream that `open` yields.
     pub async fn connect_over(
         open: impl Future<Output = std::io::Result<S>>,
         connect: Connect,
@@ -171,13 +172,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// On a stream that needs no CONNECT of its own.
+    /// Wraps a stream that needs no CONNECT of its own.
     pub fn over(stream: S, version: Version) -> Client<S> {
         let (buffer, next_id) = (BytesMut::new(), PacketId::FIRST);
         Client { stream, version, buffer, next_id, session_present: false }
     }
 
-    /// Did CONNACK say that the session goes on?
+    /// Whether CONNACK had the Session Present flag set.
     pub fn is_session_present(&self) -> bool {
         self.session_present
     }
@@ -187,7 +188,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.send_all(std::slice::from_ref(packet)).await
     }
 
-    /// Sends packets in one piece.
+    /// Sends packets in one write.
     pub async fn send_all(&mut self, packets: &[Packet]) -> std::io::Result<()> {
         let mut out = BytesMut::new();
         for packet in packets {
@@ -210,7 +211,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// The next packet, which must come.
+    /// Receives the next packet. Fails on timeout or at end of stream.
     pub async fn receive(&mut self) -> Result<Packet> {
         let packet = tokio::time::timeout(ANSWERS_WITHIN, self.read()).await.context("no packet came")??;
         packet.context("the stream ended")
@@ -222,7 +223,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(read.context("neither a packet nor the end came")?.unwrap_or(None))
     }
 
-    /// The next message, acknowledged. What else comes is passed over.
+    /// Receives and acknowledges the next message, skipping other packets.
     pub async fn next_message(&mut self) -> Result<Publish> {
         loop {
             match self.receive().await? {
@@ -273,7 +274,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         Ok(packet_id)
     }
 
-    /// Publishes to itself or another and waits for PUBACK.
+    /// Publishes at QoS 1 and waits for PUBACK, discarding any incoming messages.
     pub async fn publish_acknowledged(&mut self, topic: &str, payload: &str) -> Result<()> {
         let id = self.publish(topic, payload).await?;
         loop {
@@ -285,7 +286,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         }
     }
 
-    /// The session is alive: PINGREQ is answered.
+    /// Sends PINGREQ and waits for PINGRESP.
     pub async fn ping(&mut self) -> Result<()> {
         self.send(&Packet::PingReq).await?;
         loop {
@@ -303,7 +304,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         tokio::time::timeout(ANSWERS_WITHIN, listen).await.context("the session did not end")
     }
 
-    /// Gives each message to `each` until the broker ends the session. Acknowledges none.
+    /// Passes each message to `each`, without acknowledging it, until the broker ends the session.
     pub async fn listen(mut self, mut each: impl FnMut(Publish)) -> End {
         let mut end = End::Silent;
         while let Ok(Some(packet)) = self.read().await {

@@ -1,4 +1,4 @@
-//! Programs that we did not write, and our own command line, as processes.
+//! Runs third-party programs and Revoq's CLI as child processes.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -9,21 +9,21 @@ use anyhow::{Context, Result, bail};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-/// A program that answers within this is not hanging, on the busiest machine.
+/// Time limit after which a program is considered hung, even under heavy load.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(180);
 
-/// What a program did.
+/// The result of running a program.
 #[derive(Debug)]
 pub struct Done {
-    /// Its exit code; -1 where a signal ended it.
+    /// The exit code, or -1 if a signal terminated the program.
     pub code: i32,
-    /// Its standard output.
+    /// The standard output.
     pub out: String,
-    /// Its standard error.
+    /// The standard error.
     pub err: String,
 }
 
-/// Runs a program to its end.
+/// Runs a program to completion.
 pub async fn run<A: AsRef<OsStr>>(
     program: impl AsRef<OsStr>,
     arguments: impl IntoIterator<Item = A>,
@@ -31,7 +31,7 @@ pub async fn run<A: AsRef<OsStr>>(
     run_with(Command::new(program).args(arguments)).await
 }
 
-/// Runs a prepared command to its end, without standard input.
+/// Runs a prepared command to completion, without standard input.
 pub async fn run_with(command: &mut Command) -> Result<Done> {
     let output =
         tokio::time::timeout(ANSWERS_WITHIN, command.stdin(Stdio::null()).kill_on_drop(true).output())
@@ -45,7 +45,7 @@ pub async fn run_with(command: &mut Command) -> Result<Done> {
     })
 }
 
-/// The path of one of our binaries, which `tests/run` builds beside the tests.
+/// The path of a Revoq binary, which `tests/run` builds along with the tests.
 pub fn binary(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe()?;
     let folder = test.ancestors().nth(2).context("tests are built below target/<profile>/deps")?;
@@ -56,7 +56,7 @@ pub fn binary(name: &str) -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// A file below `target`, where `tests/run` puts what it installs.
+/// The path of a file that `tests/run` installs under `target`.
 fn installed(file: &str) -> Result<PathBuf> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../target").join(file);
     if !path.is_file() {
@@ -65,12 +65,12 @@ fn installed(file: &str) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// The Python of the virtual environment with that version of paho-mqtt.
+/// The Python interpreter of the virtual environment with the given paho-mqtt version.
 pub fn python(paho: &str) -> Result<PathBuf> {
     installed(&format!("python/paho-{paho}/bin/python"))
 }
 
-/// The tests of an MQTT 5.0 broker in the sources of that version of paho-mqtt.
+/// The MQTT 5.0 broker tests in the sources of the given paho-mqtt version.
 pub fn paho_broker_tests(version: &str) -> Result<PathBuf> {
     installed(&format!("python/paho-mqtt-{version}/tests/test_mqttv5.py"))
 }
@@ -82,7 +82,7 @@ pub fn node() -> Result<Command> {
     Ok(command)
 }
 
-/// A program that talks in lines while it runs. It ends when this is dropped.
+/// A running program whose output is read line by line. It is killed on drop.
 pub struct Talker {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
@@ -90,7 +90,8 @@ pub struct Talker {
 }
 
 impl Talker {
-    /// Starts it; lines of standard output and standard error are heard alike if it is told to merge them.
+    /// Starts the program. Only standard output is read, so the command must redirect standard error if
+    /// needed.
     pub fn start(command: &mut Command) -> Result<Talker> {
         let mut child = command
             .stdin(Stdio::null())
@@ -103,7 +104,7 @@ impl Talker {
         Ok(Talker { child, lines: BufReader::new(out).lines(), heard: Vec::new() })
     }
 
-    /// The next line that contains `text`; those before it are passed over.
+    /// Returns the next line that contains `text`, skipping earlier lines.
     pub async fn hear(&mut self, text: &str, limit: Duration) -> Result<String> {
         let listen = async {
             while let Some(line) = self.lines.next_line().await? {
@@ -120,12 +121,12 @@ impl Talker {
             .with_context(|| format!("heard: {:#?}", self.heard))
     }
 
-    /// All lines that were heard so far.
+    /// All lines read so far.
     pub fn heard(&self) -> &[String] {
         &self.heard
     }
 
-    /// Waits for its end.
+    /// Waits for the program to exit, and returns its exit code.
     pub async fn end(mut self, limit: Duration) -> Result<i32> {
         let status = tokio::time::timeout(limit, self.child.wait()).await.context("it did not end")??;
         Ok(status.code().unwrap_or(-1))

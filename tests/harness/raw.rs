@@ -1,5 +1,4 @@
-//! A client of bare bytes: it sends what a test wrote down, and compares what comes byte for byte. A failure shows all that went over
-//! the wire.
+//! A client that sends literal bytes and compares responses byte for byte. Errors include a wire transcript.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -17,39 +16,40 @@ use tokio::time::timeout;
 
 use crate::transports::Wire;
 
-/// Long enough for a busy machine; what takes longer hangs.
+/// Long enough for a busy machine. Anything slower is considered hung.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 const PACKET_MAX: u32 = 2 * 1024 * 1024;
-/// Bytes of one packet that a failure shows.
+/// The maximum number of bytes shown per packet in an error.
 const BYTES_SHOWN: usize = 96;
-/// Packets that a failure shows.
+/// The maximum number of packets shown in an error.
 const PACKETS_SHOWN: usize = 40;
 
-/// One connection, seen as bytes.
+/// A byte-level connection.
 pub struct Raw {
     stream: Wire,
     version: Version,
     received: BytesMut,
-    /// Packets that came before one that was waited for.
+    /// Packets that arrived ahead of an awaited one.
     ahead: VecDeque<Bytes>,
     transcript: Vec<String>,
-    /// Of the packets that the helpers below send: from the upper half, so that a test's own stay apart.
+    /// The next identifier for the helper methods, from the upper half so as not to collide with a test's
+    /// own.
     next_id: PacketId,
     settle: Option<Settle>,
 }
 
-/// Returns when messages that are on their way between nodes have come to the one that a client is connected to.
+/// Waits until messages in flight between nodes have reached the client's node.
 type Settle = Box<dyn Fn() -> BoxFuture<'static, Result<()>> + Send + Sync>;
 
 impl Raw {
-    /// A connection on which nothing was sent. The version says how helpers encode and read packets.
+    /// Wraps an unused stream. `version` determines how the helper methods encode and decode packets.
     pub fn new(stream: Wire, version: Version) -> Raw {
         let next_id = PacketId::new(0x8000).expect("not zero");
         let (received, ahead, transcript) = (BytesMut::new(), VecDeque::new(), Vec::new());
         Raw { stream, version, received, ahead, transcript, next_id, settle: None }
     }
 
-    /// The same, where clients of other nodes publish: [`Raw::quiet`] waits for `settle` first.
+    /// Makes [`Raw::quiet`] wait for `settle` first, for tests with publishers on other nodes.
     pub fn settling(
         self,
         settle: impl Fn() -> BoxFuture<'static, Result<()>> + Send + Sync + 'static,
@@ -57,7 +57,7 @@ impl Raw {
         Raw { settle: Some(Box::new(settle)), ..self }
     }
 
-    /// The version of the connection.
+    /// The connection's MQTT version.
     pub fn version(&self) -> Version {
         self.version
     }
@@ -76,19 +76,19 @@ impl Raw {
             .map_err(|error| self.failed(&format!("{error:#}")))
     }
 
-    /// Sends a packet as the codec writes it.
+    /// Encodes and sends a packet.
     pub async fn send_packet(&mut self, packet: &Packet) -> Result<()> {
         let mut out = BytesMut::new();
         encode(packet, self.version, &mut out)?;
         self.send(out).await
     }
 
-    /// Ends the connection without a DISCONNECT. When this returns the broker knows.
+    /// Closes the connection without DISCONNECT, and waits until the broker has noticed.
     pub async fn drop_connection(mut self) {
         let mut scrap = vec![0; 4096];
         let gone = async {
             self.stream.shutdown().await?;
-            // Its own end comes last.
+            // The broker closes its side last.
             while self.stream.read(&mut scrap).await? > 0 {}
             Ok::<_, std::io::Error>(())
         };
@@ -124,7 +124,7 @@ impl Raw {
             if let Peek::Frame(size) = peek(&self.received, PACKET_MAX)? {
                 return Ok(Some(self.received.split_to(size).freeze()));
             }
-            // A reset is an end too: the broker is free to close over bytes that it doesn't want.
+            // A reset also counts as end of stream, because the broker may close with unread data.
             match self.stream.read_buf(&mut self.received).await {
                 Ok(1..) => {}
                 Ok(0) | Err(_) if self.received.is_empty() => return Ok(None),
@@ -133,13 +133,13 @@ impl Raw {
         }
     }
 
-    /// The next packet, which must come and be well-formed.
+    /// Receives the next packet, which must be well-formed.
     pub async fn packet(&mut self) -> Result<Packet> {
         let frame = self.frame().await?.ok_or_else(|| self.failed("a packet was expected"))?;
         decode(frame, self.version).map_err(|error| self.failed(&format!("not a packet: {error}")))
     }
 
-    /// The next packet is these bytes.
+    /// Expects the next packet to equal `bytes`.
     pub async fn expect(&mut self, bytes: impl AsRef<[u8]>) -> Result<()> {
         let frame = self.frame().await?;
         let expected = bytes.as_ref();
@@ -149,7 +149,7 @@ impl Raw {
         }
     }
 
-    /// The next packets are these, in any order: what is asked for by several packets has no order of answers.
+    /// Expects these packets next, in any order, because responses to different requests are unordered.
     pub async fn expect_all(&mut self, all: &[Vec<u8>]) -> Result<()> {
         let mut left: Vec<&[u8]> = all.iter().map(Vec::as_slice).collect();
         while !left.is_empty() {
@@ -164,14 +164,14 @@ impl Raw {
         Ok(())
     }
 
-    /// The next packet is this one as the codec writes it.
+    /// Expects the next packet to equal the encoding of `packet`.
     pub async fn expect_packet(&mut self, packet: &Packet) -> Result<()> {
         let mut out = BytesMut::new();
         encode(packet, self.version, &mut out)?;
         self.expect(out).await
     }
 
-    /// The connection ends, and no packet comes before that.
+    /// Expects the connection to close without another packet.
     pub async fn ended(mut self) -> Result<()> {
         match self.frame().await? {
             None => Ok(()),
@@ -179,7 +179,7 @@ impl Raw {
         }
     }
 
-    /// The broker ends the session: MQTT 5.0 is told why, older versions are just closed upon.
+    /// Expects the broker to close the connection, after a DISCONNECT with `reason` in MQTT 5.0.
     pub async fn disconnected(mut self, reason: ReasonCode) -> Result<()> {
         if self.version.is_v5() {
             match self.packet().await? {
@@ -193,7 +193,7 @@ impl Raw {
         self.ended().await
     }
 
-    /// The client is not let in: the CONNACK, then the end.
+    /// Expects a CONNACK that rejects the client, followed by end of stream.
     pub async fn refused(mut self) -> Result<ConnAck> {
         match self.packet().await? {
             Packet::ConnAck(ack) if ack.reason.is_error() && !ack.session_present => {
@@ -204,7 +204,7 @@ impl Raw {
         }
     }
 
-    /// Returns when whatever was published before, on any node, is with the broker of this connection.
+    /// Waits until everything published earlier, on any node, has reached this connection's broker.
     pub async fn settled(&mut self) -> Result<()> {
         match &self.settle {
             Some(settle) => settle().await,
@@ -212,31 +212,31 @@ impl Raw {
         }
     }
 
-    /// Everything that the broker has for us has come: PINGREQ is answered, and no packet comes before that.
+    /// Checks that the broker has nothing more to deliver: PINGRESP must be the next packet after a PINGREQ.
     pub async fn quiet(&mut self) -> Result<()> {
         self.settled().await?;
         self.send([0xC0, 0]).await?;
         self.expect([0xD0, 0]).await
     }
 
-    /// The packet identifier for a packet of the helpers.
+    /// Allocates a packet identifier from the range of the helper methods.
     pub fn next_id(&mut self) -> PacketId {
         let id = self.next_id;
         self.next_id = PacketId::new(id.get().wrapping_add(1).max(0x8000)).expect("not zero");
         id
     }
 
-    /// Subscribes; what was asked for is granted.
+    /// Subscribes, and expects the requested QoS to be granted.
     pub async fn subscribe(&mut self, filter: &str, options: SubscribeOptions) -> Result<()> {
         self.subscribe_as(None, filter, options).await
     }
 
-    /// Subscribes at that QoS; it is granted.
+    /// Subscribes at `qos`, and expects it to be granted.
     pub async fn subscribe_at(&mut self, filter: &str, qos: QoS) -> Result<()> {
         self.subscribe(filter, SubscribeOptions { qos, ..SubscribeOptions::default() }).await
     }
 
-    /// Subscribes with a subscription identifier; what was asked for is granted.
+    /// Subscribes with a subscription identifier, and expects the requested QoS to be granted.
     pub async fn subscribe_as(
         &mut self,
         subscription_id: Option<SubscriptionId>,
@@ -253,14 +253,15 @@ impl Raw {
         if self.settle.is_none() {
             return self.expect_packet(&ack).await;
         }
-        // It waits for other nodes, and what is published meanwhile may come before it (section 3.8.4).
+        // SUBACK waits for other nodes, so messages published meanwhile may precede it (section 3.8.4).
         let mut expected = BytesMut::new();
         encode(&ack, self.version, &mut expected)?;
         self.read_up_to(&expected).await
     }
 
-    /// Publishes and sees the exchange to its end; nothing else may come meanwhile. A message of QoS 0 is with the router
-    /// when this returns, as any other is.
+    /// Publishes and completes the exchange. No other packet may arrive meanwhile.
+    ///
+    /// On return the message has reached the router, even at QoS 0.
     pub async fn publish(&mut self, mut publish: Publish) -> Result<()> {
         let qos = publish.qos;
         if qos == QoS::AtMostOnce {
@@ -291,7 +292,7 @@ impl Raw {
         }
     }
 
-    /// Acknowledges a message, to the end of the exchange. What comes before PUBREL stays to be read.
+    /// Acknowledges a message and completes the exchange. Packets that precede PUBREL are buffered.
     pub async fn acknowledge(&mut self, publish: &Publish) -> Result<()> {
         let Some(id) = publish.packet_id else { return Ok(()) };
         let ack = Ack::new(id, ReasonCode::Success);
@@ -304,7 +305,7 @@ impl Raw {
         self.send_packet(&Packet::PubComp(ack)).await
     }
 
-    /// Returns when this packet has come. What comes before it stays to be read.
+    /// Reads until `expected` arrives, and buffers earlier packets.
     async fn read_up_to(&mut self, expected: &[u8]) -> Result<()> {
         loop {
             let frame = self.frame_from_the_wire().await?;
@@ -316,7 +317,7 @@ impl Raw {
         }
     }
 
-    /// The next packet is a PUBLISH with this payload, which is acknowledged.
+    /// Expects a PUBLISH with `payload`, and acknowledges it.
     pub async fn take(&mut self, payload: &str) -> Result<Publish> {
         let publish = self.delivery().await?;
         ensure!(publish.payload == payload.as_bytes(), self.failed(&format!("{payload:?} was expected")));
@@ -324,7 +325,7 @@ impl Raw {
         Ok(publish)
     }
 
-    /// An error with all that went over the wire.
+    /// Builds an error that includes the wire transcript.
     pub fn failed(&self, what: &str) -> anyhow::Error {
         let mut text = format!("MQTT {}: {what}", self.version);
         let skipped = self.transcript.len().saturating_sub(PACKETS_SHOWN);

@@ -1,4 +1,4 @@
-//! A released version as its users have it: programs, a data folder, and what its commands print of that.
+//! A released version: its binaries, a data directory, and the output of its commands for that data.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -17,8 +17,9 @@ pub struct Released {
 }
 
 impl Released {
-    /// Unpacks a release into a folder of the test's own. `None`, with a word, where this machine does not have it:
-    /// `REVOQ_RELEASED` names the folder with the releases.
+    /// Unpacks a release into a temporary directory. Prints a note and returns `None` if it is unavailable.
+    ///
+    /// `REVOQ_RELEASED` names the directory that holds the releases.
     pub fn unpack(version: &str) -> Result<Option<Released>> {
         let beside = || PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../../shared/released"));
         let releases = std::env::var_os("REVOQ_RELEASED").map_or_else(beside, PathBuf::from).join(version);
@@ -35,12 +36,12 @@ impl Released {
         Ok(Some(Released { folder }))
     }
 
-    /// One of its programs or files.
+    /// The path of a binary or file in the release.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    /// The folder, for a cluster that is opened from its data.
+    /// Returns the directory, so that a cluster can be opened from its data.
     pub fn into_folder(self) -> TempDir {
         self.folder
     }

@@ -1,5 +1,6 @@
-//! SCRAM-SHA-256 (RFC 5802, RFC 7677) as a device speaks it within MQTT's AUTH, and what an administrator makes of a
-//! password: both written apart from the programs that are tested.
+//! The client side of SCRAM-SHA-256 (RFC 5802, RFC 7677) over MQTT AUTH, and verifier generation.
+//!
+//! Both are implemented independently of the code under test.
 
 use std::num::NonZeroU32;
 
@@ -20,12 +21,12 @@ use crate::raw::Raw;
 pub const METHOD: &str = "SCRAM-SHA-256";
 const ITERATIONS: u32 = 4_096;
 
-/// Gives a username of the tenant `default` a password, by a verifier that is made here; the revision.
+/// Sets a password in the tenant `default` with a locally computed verifier, and returns the revision.
 pub async fn set_password(access: &Access, username: &str, device: &str, password: &str) -> Result<u64> {
     set_verifier(access, username, device, verifier(password)?).await
 }
 
-/// What the control plane keeps of a password.
+/// Computes the verifier that the control plane stores for a password.
 pub fn verifier(password: &str) -> Result<v1::Verifier> {
     let salt: [u8; 16] = rand::random();
     let salted = salted(password, &salt, ITERATIONS)?;
@@ -38,7 +39,7 @@ pub fn verifier(password: &str) -> Result<v1::Verifier> {
     })
 }
 
-/// As [`set_password`], with that verifier.
+/// Like [`set_password`], with the given verifier.
 pub async fn set_verifier(
     access: &Access,
     username: &str,
@@ -56,26 +57,26 @@ pub async fn set_verifier(
     Ok(client.set(request).await?.into_inner().revision)
 }
 
-/// One exchange of a device.
+/// The client state of one SCRAM exchange.
 #[derive(Clone, Debug)]
 pub struct Scram {
     password: String,
     bare: String,
 }
 
-/// A challenge, taken apart.
+/// A parsed server-first message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Challenge {
-    /// The client's part and the server's.
+    /// The combined client and server nonce.
     pub nonce: String,
-    /// By which the password is hashed.
+    /// The salt for hashing the password.
     pub salt: Vec<u8>,
-    /// How often.
+    /// The PBKDF2 iteration count.
     pub iterations: u32,
 }
 
 impl Challenge {
-    /// From the server's first message.
+    /// Parses the server-first message.
     pub fn parse(message: &[u8]) -> Result<Challenge> {
         let mut parts = std::str::from_utf8(message)?.splitn(3, ',');
         let mut part = |name: &str| parts.next().and_then(|part| part.strip_prefix(name)).context("a part");
@@ -88,19 +89,19 @@ impl Challenge {
 }
 
 impl Scram {
-    /// With a nonce of its own.
+    /// Starts an exchange with a random nonce.
     pub fn new(username: &str, password: &str) -> Scram {
         let nonce = STANDARD.encode(rand::random::<[u8; 18]>());
         let username = username.replace('=', "=3D").replace(',', "=2C");
         Scram { password: password.to_owned(), bare: format!("n={username},r={nonce}") }
     }
 
-    /// The first message.
+    /// Returns the client-first message.
     pub fn first(&self) -> Bytes {
         format!("n,,{}", self.bare).into()
     }
 
-    /// The last message, and the signature that the server must answer with.
+    /// Returns the client-final message and the expected server signature.
     pub fn last(&self, message: &[u8]) -> Result<(Bytes, Bytes)> {
         let challenge = Challenge::parse(message)?;
         let own = self.bare.split_once(",r=").context("the nonce")?.1;
@@ -134,14 +135,14 @@ pub fn auth(reason: ReasonCode, method: &str, data: impl Into<Option<Bytes>>) ->
     Packet::Auth(Auth { reason, authentication: Some(authentication), properties: Default::default() })
 }
 
-/// CONNECT with the first message.
+/// Adds the client-first message to a CONNECT.
 pub fn connect(mut connect: Connect, scram: &Scram) -> Packet {
     let authentication = Authentication { method: METHOD.parse().expect("text"), data: Some(scram.first()) };
     connect.properties.authentication = Some(authentication);
     Packet::Connect(Box::new(connect))
 }
 
-/// The next packet is AUTH with this code and this method; its data.
+/// Expects a SCRAM AUTH packet with `reason`, and returns its data.
 pub async fn expect_auth(raw: &mut Raw, reason: ReasonCode) -> Result<Bytes> {
     match raw.packet().await? {
         Packet::Auth(Auth { reason: told, authentication: Some(of), properties })
@@ -153,7 +154,7 @@ pub async fn expect_auth(raw: &mut Raw, reason: ReasonCode) -> Result<Bytes> {
     }
 }
 
-/// Goes through the exchange of CONNECT; the CONNACK, whatever it says. With success it has the server's signature.
+/// Authenticates during CONNECT and returns the CONNACK. On success, verifies the server signature.
 pub async fn log_in(raw: &mut Raw, packet: Connect, scram: &Scram) -> Result<ConnAck> {
     raw.send_packet(&connect(packet, scram)).await?;
     let challenge = expect_auth(raw, ReasonCode::ContinueAuthentication).await?;
@@ -167,7 +168,7 @@ pub async fn log_in(raw: &mut Raw, packet: Connect, scram: &Scram) -> Result<Con
     Ok(ack)
 }
 
-/// Authenticates again; it succeeds.
+/// Re-authenticates, and expects success.
 pub async fn log_in_again(raw: &mut Raw, scram: &Scram) -> Result<()> {
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, scram.first())).await?;
     let challenge = expect_auth(raw, ReasonCode::ContinueAuthentication).await?;

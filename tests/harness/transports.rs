@@ -1,4 +1,4 @@
-//! The same client over each transport of MQTT.
+//! Runs the same client over each MQTT transport.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -24,10 +24,10 @@ use tokio_tungstenite::{WebSocketStream, client_async};
 
 use crate::mqtt::{Client, Refused, secure};
 
-/// Bytes between a client and the task that frames them.
+/// The size of the buffer between a client and its framing task.
 const PIPE: usize = 64 * 1024;
 
-/// What carries bytes, whatever it is.
+/// A byte stream over any transport.
 pub type Wire = Box<dyn Carrier>;
 
 /// A stream of bytes in both directions.
@@ -35,7 +35,7 @@ pub trait Carrier: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Carrier for S {}
 
-/// Connects over that transport and waits for CONNACK. Of `tls` the kinds without TLS make nothing.
+/// Connects over `kind` and waits for CONNACK. Transports without TLS ignore `tls`.
 pub async fn connect(
     kind: ListenerKind,
     address: SocketAddr,
@@ -47,7 +47,7 @@ pub async fn connect(
     Client::connect_over(open(kind, address, tls.clone()), connect).await
 }
 
-/// A connection that carries MQTT.
+/// Opens a connection over `kind`.
 pub async fn open(kind: ListenerKind, address: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<Wire> {
     let tcp = async {
         let socket = TcpStream::connect(address).await?;
@@ -68,9 +68,9 @@ pub async fn open(kind: ListenerKind, address: SocketAddr, tls: Arc<ClientConfig
 /// How bytes are framed for a WebSocket.
 #[derive(Clone, Copy)]
 enum Framing {
-    /// Each piece that is read is a message.
+    /// Each chunk read becomes one message.
     Messages,
-    /// Each byte is a frame of one message, which does not end.
+    /// Each byte becomes a frame of one endless message.
     Fragments,
 }
 
@@ -83,7 +83,7 @@ pub async fn open_fragments(address: SocketAddr) -> io::Result<Wire> {
 
 /// A client over QUIC with several streams.
 pub struct MultiStream {
-    /// On which CONNECT went.
+    /// The control stream, which carried CONNECT.
     pub control: Client<Wire>,
     version: Version,
     connection: Connection,
@@ -101,7 +101,7 @@ impl MultiStream {
         MultiStream::connect_with(address, tls, connect).await
     }
 
-    /// Connects with a CONNECT of one's own.
+    /// Connects with a custom CONNECT.
     pub async fn connect_with(
         address: SocketAddr,
         tls: &ClientConfig,
@@ -121,7 +121,7 @@ impl MultiStream {
         Ok(Client::over(self.open_wire().await?, self.version))
     }
 
-    /// The same, bare.
+    /// Opens a data stream without wrapping it in a client.
     pub async fn open_wire(&self) -> io::Result<Wire> {
         stream(&self.connection).await
     }
@@ -132,7 +132,7 @@ async fn stream(connection: &Connection) -> io::Result<Wire> {
     Ok(Box::new(join(receive, send)))
 }
 
-/// One stream of a connection of its own.
+/// Opens a new QUIC connection with a single stream.
 async fn quic(address: SocketAddr, tls: &ClientConfig) -> io::Result<DuplexStream> {
     let connection = dial(address, tls).await?;
     let mut stream = stream(&connection).await?;
@@ -144,7 +144,7 @@ async fn quic(address: SocketAddr, tls: &ClientConfig) -> io::Result<DuplexStrea
     Ok(outer)
 }
 
-/// A connection over QUIC without a stream yet. Tickets are those of `tls`.
+/// Opens a QUIC connection without any stream. It shares the session tickets of `tls`.
 pub async fn dial(address: SocketAddr, tls: &ClientConfig) -> io::Result<Connection> {
     let endpoint = Endpoint::client((Ipv4Addr::UNSPECIFIED, 0).into())?;
     let connecting =
@@ -152,7 +152,7 @@ pub async fn dial(address: SocketAddr, tls: &ClientConfig) -> io::Result<Connect
     Ok(connecting.await?)
 }
 
-/// Of a client over QUIC.
+/// Builds a QUIC client configuration from `tls`.
 pub fn quic_config(tls: &ClientConfig) -> io::Result<quinn::ClientConfig> {
     let mut tls = tls.clone();
     tls.alpn_protocols = vec![b"mqtt".to_vec()];

@@ -1,19 +1,19 @@
-//! Predicates with a time limit instead of sleeps.
+//! Polling with a timeout, to avoid fixed sleeps.
 
 use std::future::Future;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
 
-/// How often a predicate is looked at.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// The wall clock, by which credentials end: milliseconds since 1970.
+/// The wall clock, by which credentials expire, in milliseconds since the Unix epoch.
 pub fn now_ms() -> Result<u64> {
     Ok(u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?)
 }
 
-/// Waits until `look` gives a value, or fails with `what` after `limit`.
+/// Polls `look` until it returns a value, or fails with `what` after `limit`.
 pub async fn until<T, F, L>(what: &str, limit: Duration, mut look: L) -> Result<T>
 where
     F: Future<Output = Result<Option<T>>>,

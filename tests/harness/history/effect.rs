@@ -1,4 +1,4 @@
-//! No loss, no repetition, no lie: what was answered is in the log, once, and nothing else is.
+//! Checks that every acknowledged change is in the log exactly once, and no rejected or unrequested one is.
 
 use super::log::{Entry, Event, Replay};
 use super::record::{Action, Outcome, Record};
@@ -25,7 +25,7 @@ pub(super) fn check(history: &History, replay: &Replay) -> Vec<Violation> {
     violations
 }
 
-/// The operation's entries are what its answer says.
+/// Checks that the operation's log entries match its response.
 fn kept(record: &Record, entries: &[Entry]) -> Result<(), String> {
     let revisions = || entries.iter().map(|entry| entry.revision).collect::<Vec<_>>();
     match (record.outcome, entries) {

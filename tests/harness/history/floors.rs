@@ -1,18 +1,18 @@
-//! How old a broker's view may be at most, by what was promised.
+//! Lower bounds on the revision of a broker's view, derived from the guarantees.
 
 use super::History;
 use super::record::{Action, Outcome, Time};
 
-/// A promise: from a moment on, no view below a revision serves anybody.
+/// A guarantee that from `since` on, no client is served from a view older than `revision`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Floor {
     pub(super) since: Time,
     pub(super) revision: u64,
-    /// The record that it comes from.
+    /// The record that establishes the guarantee.
     pub(super) by: usize,
 }
 
-/// The promises of one kind for one broker, ascending in both.
+/// The guarantees of one kind for one broker, ascending in both time and revision.
 #[derive(Debug, Default)]
 pub(super) struct Floors(Vec<Floor>);
 
@@ -29,7 +29,7 @@ impl Floors {
         Floors(floors)
     }
 
-    /// By completed fences, of a broker.
+    /// The floors that completed fences set for `broker`.
     pub(super) fn by_fences(history: &History, broker: u16) -> Floors {
         Floors::of(history.records.iter().enumerate().filter_map(|(by, record)| {
             match (record.action, record.outcome) {
@@ -43,7 +43,7 @@ impl Floors {
         }))
     }
 
-    /// By acknowledged changes, so many nanoseconds after their answers, of every broker.
+    /// The floors that acknowledged changes set for every broker, `nanoseconds` after each response.
     pub(super) fn by_bound(history: &History, nanoseconds: Option<u64>) -> Floors {
         let Some(nanoseconds) = nanoseconds else { return Floors::default() };
         Floors::of(history.records.iter().enumerate().filter_map(|(by, record)| match record.outcome {
@@ -54,7 +54,7 @@ impl Floors {
         }))
     }
 
-    /// What holds for something that is asked at a moment.
+    /// The floor that applies to an operation invoked at the given time.
     pub(super) fn at(&self, invoked: Time) -> Option<Floor> {
         let until = self.0.partition_point(|floor| floor.since < invoked);
         self.0[..until].last().copied()

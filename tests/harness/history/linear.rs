@@ -1,14 +1,14 @@
-//! Linearizability of one credential's register, decided while the history is read once from its beginning.
+//! Checks linearizability of one credential's register in a single pass over the history.
 //!
-//! Kept is every point at which the register can stand: its value, and which of the operations under way have taken
-//! effect already. When an operation is answered, each point is led on through all orders of the operations under
-//! way until that operation has taken effect; a point from which that cannot be is dropped, and when none is left,
-//! no order explains the answer (Lowe's just-in-time linearization). The cost follows the operations that are under
-//! way at once, not the length of the history.
+//! The search tracks every possible configuration (a *point*): the register's value, and which pending
+//! operations have already taken effect. When an operation responds, each point is advanced through all
+//! orders of the pending operations until that operation has taken effect. A point from which this is
+//! impossible is dropped, and if none is left, no order explains the response (Lowe's just-in-time
+//! linearization). The cost depends on the number of concurrent operations, not on the length of the history.
 //!
-//! Changes of unknown outcome are never answered, so they would be under way for ever. But those of one kind are all
-//! alike once they are asked: a point only counts how many of each kind it has used up, and a point is dropped for
-//! one that equals it and has used up less.
+//! Changes with an unknown outcome never respond, so they would be pending forever. Once invoked, however,
+//! those of the same kind are interchangeable. A point therefore only counts how many of each kind it has
+//! consumed, and is dropped in favor of an otherwise equal point that has consumed fewer.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +16,19 @@ use super::record::{Action, Change, Outcome, Record, Time};
 use super::register::Register;
 use super::{History, Rule, Violation};
 
-/// Points looked at for one answer. Beyond it the history is reported as undecided instead of never.
+/// The limit on points explored for one response. Beyond it, the history is reported as undecided.
 const POINTS_MAX: usize = 200_000;
 
-/// Changes that were answered before, shown with a violation.
+/// The number of earlier completed operations shown with a violation.
 const BEFORE_SHOWN: usize = 4;
 
-/// How many changes of unknown outcome, by kind.
+/// Counts of changes with an unknown outcome, by kind.
 type Unknown = [u32; Change::ALL.len()];
 
-/// The value, and the numbers of the operations under way that took effect, ascending.
+/// The register's value, and the sorted numbers of the pending operations that have taken effect.
 type Standing = (Register, Vec<usize>);
 
-/// Points by their standing; for each, what it has used up, none less than another.
+/// Points grouped by `Standing`. Within a group, no set of consumed counts dominates another.
 #[derive(Default)]
 struct Points {
     by_standing: BTreeMap<Standing, Vec<Unknown>>,
@@ -36,7 +36,7 @@ struct Points {
 }
 
 impl Points {
-    /// False where an equal or better one is there.
+    /// Returns `false` if an equal or dominating point is already present.
     fn insert(&mut self, standing: &Standing, used: Unknown) -> bool {
         let there = match self.by_standing.get_mut(standing) {
             Some(there) => there,
@@ -63,18 +63,18 @@ fn at_most(less: &Unknown, more: &Unknown) -> bool {
     less.iter().zip(more).all(|(less, more)| less <= more)
 }
 
-/// What is under way at a moment.
+/// The pending operations at a point in time.
 #[derive(Default)]
 struct UnderWay {
-    /// The numbers of operations whose answer is still to come.
+    /// The numbers of the operations that have yet to respond.
     answered_later: Vec<usize>,
-    /// Changes of unknown outcome that were asked so far.
+    /// The changes with an unknown outcome invoked so far.
     unknown: Unknown,
-    /// The credential has tried to connect, so a report of its first use may come at any time.
+    /// Whether a client has tried to connect, so that the first use may be reported at any time.
     used: bool,
 }
 
-/// Decides it for the operations with these numbers, which are one credential's.
+/// Checks the operations numbered in `of`, which all belong to one credential.
 pub(super) fn check(history: &History, of: &[usize]) -> Option<Violation> {
     let mut under_way = UnderWay::default();
     let mut points = Points::default();
@@ -99,7 +99,7 @@ pub(super) fn check(history: &History, of: &[usize]) -> Option<Violation> {
     None
 }
 
-/// Ordered so that what is asked at the moment of an answer overlaps with it.
+/// Ordered so that an invocation overlaps a response with the same timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Invoked(usize),
@@ -150,7 +150,7 @@ fn values(points: &Points) -> Vec<Register> {
     values
 }
 
-/// Leads the points on until the operation has taken effect. `None` where they become too many.
+/// Advances the points until the operation has taken effect. Returns `None` if there are too many.
 fn respond(history: &History, under_way: &UnderWay, points: Points, number: usize) -> Option<Points> {
     let mut seen = Points::default();
     let mut reached = Points::default();
@@ -178,7 +178,7 @@ fn respond(history: &History, under_way: &UnderWay, points: Points, number: usiz
     Some(reached)
 }
 
-/// One operation further.
+/// Returns the points reachable by applying one more operation.
 fn next(
     history: &History,
     under_way: &UnderWay,
@@ -213,7 +213,7 @@ fn next(
     next
 }
 
-/// The value after an operation, where the value before it explains its answer.
+/// Returns the value after an operation, if the value before it explains the response.
 fn explained(register: Register, record: &Record) -> Option<Register> {
     match (record.action, record.outcome) {
         (Action::Change(change), Outcome::Done { .. }) => register.after(change),
@@ -225,7 +225,7 @@ fn explained(register: Register, record: &Record) -> Option<Register> {
     }
 }
 
-/// The operation, those that it overlaps with, and the last ones before it.
+/// Builds a violation that shows the operation, those that overlap it, and the last few before it.
 fn violation(history: &History, of: &[usize], number: usize, text: impl Into<String>) -> Violation {
     let last = &history.records[number];
     let relevant = |other: &&usize| {

@@ -1,4 +1,4 @@
-//! The audit log as the witness of what happened, and its replay.
+//! Replays the audit log, which serves as the witness of what happened.
 
 use std::collections::BTreeMap;
 
@@ -6,31 +6,31 @@ use super::record::{Change, State};
 use super::register::Register;
 use super::{Rule, Violation};
 
-/// What an entry is about.
+/// The event that an entry records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The credential was issued.
     Issued,
-    /// Its first use was reported.
+    /// The credential's first use was reported.
     Used,
-    /// An administrator changed it.
+    /// An administrator changed the credential's state.
     Changed(Change),
 }
 
-/// One entry of the audit log about one credential that took effect.
+/// An audit log entry for an event that took effect on one credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position in the log of changes.
+    /// The entry's position in the log of changes.
     pub revision: u64,
-    /// Which credential.
+    /// The credential's number.
     pub credential: u32,
-    /// What happened.
+    /// The recorded event.
     pub event: Event,
-    /// The state before, as the entry says; absent where it was issued.
+    /// The recorded state before the event, or `None` if the credential was just issued.
     pub before: Option<State>,
-    /// The state after, as the entry says.
+    /// The recorded state after the event.
     pub after: State,
-    /// The number of the operation that asked for it, as the entry says.
+    /// The recorded number of the operation that requested the event.
     pub operation: Option<usize>,
 }
 
@@ -44,17 +44,17 @@ pub(super) struct Value {
 /// The log, replayed.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
-    /// Of each credential, ascending by revision.
+    /// The values of each credential, ascending by revision.
     values: BTreeMap<u32, Vec<Value>>,
-    /// Of each operation, its entries.
+    /// The entries of each operation.
     effects: BTreeMap<usize, Vec<Entry>>,
     /// Changes without an operation.
     strangers: Vec<Entry>,
 }
 
 impl Replay {
-    /// Replays a log that is in its own order; entries that don't follow from those before are reported, and then
-    /// taken for true.
+    /// Replays a log in the given order. An entry that does not follow from earlier ones is reported, and
+    /// then assumed to be true.
     pub(super) fn of(log: &[Entry]) -> (Replay, Vec<Violation>) {
         let mut replay = Replay::default();
         let mut violations = Vec::new();
@@ -109,19 +109,19 @@ impl Replay {
         Ok(())
     }
 
-    /// Its values, ascending by revision.
+    /// The credential's values, ascending by revision.
     pub(super) fn values(&self, credential: u32) -> &[Value] {
         self.values.get(&credential).map_or(&[], Vec::as_slice)
     }
 
-    /// Its value at a revision, and since which one; `None` where it was not issued yet.
+    /// The credential's value at a revision, or `None` if it had not been issued yet.
     pub(super) fn at(&self, credential: u32, revision: u64) -> Option<&Value> {
         let values = self.values(credential);
         let after = values.partition_point(|value| value.entry.revision <= revision);
         values[..after].last()
     }
 
-    /// Its values after a revision.
+    /// The credential's values after a revision.
     pub(super) fn after(&self, credential: u32, revision: u64) -> &[Value] {
         let values = self.values(credential);
         &values[values.partition_point(|value| value.entry.revision <= revision)..]

@@ -1,20 +1,22 @@
-//! A history check: records of what concurrent administrators and devices were told, and a decision whether the
-//! promises were kept.
+//! A history checker: verifies the guarantees against the responses that concurrent administrators and
+//! devices received.
 //!
-//! What is decided, by rule:
+//! The rules:
 //!
-//! - [`Rule::Linearizable`]: for each credential there is one order of its operations that explains every answer and
-//!   respects real time. An operation of unknown outcome may stand anywhere after its invocation, or nowhere.
-//! - [`Rule::Log`]: the audit log replays: each entry's states are what the entries before it made.
-//! - [`Rule::Effect`]: each acknowledged change is in the log at its revision with its effect, no change is there
-//!   twice, and none that was reported as not made.
-//! - [`Rule::Order`]: revisions respect real time: what was answered before another was asked has the lower one.
+//! - [`Rule::Linearizable`]: for each credential, some order of its operations explains every response and
+//!   respects real time. An operation with an unknown outcome may take effect at any time after its
+//!   invocation, or never.
+//! - [`Rule::Log`]: the audit log replays: each entry's states follow from the earlier entries.
+//! - [`Rule::Effect`]: each acknowledged change is in the log at its revision with its effect. No change
+//!   appears twice, and none appears that was reported as not made.
+//! - [`Rule::Order`]: revisions respect real time: an operation that completed before another was invoked has
+//!   the lower revision.
 //! - [`Rule::Read`]: a read agrees with the replay of the log up to the revision that it names.
-//! - [`Rule::Serve`]: nobody is served after a completed fence, or after lease and grace, by a view in which the
-//!   credential is denied, until a change that lets it in again was asked for.
+//! - [`Rule::Serve`]: after a completed fence, or after the lease and grace period, a denied credential is
+//!   not served until a change that allows it again has been requested.
 //!
-//! The first needs nothing but the answers; the others use the log as a witness, and so find what one credential's
-//! answers alone could hide. All is a pure function of the history and the log.
+//! The first rule needs only the responses. The others use the log as a witness, and so find violations that
+//! one credential's responses could hide. The check is a pure function of the history and the log.
 
 mod effect;
 mod floors;
@@ -40,22 +42,22 @@ use log::Replay;
 /// Everything that was recorded in a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// In any order; the number of an operation is its place here.
+    /// The operations, in any order. An operation's number is its index here.
     pub records: Vec<Record>,
-    /// The settings in force, where [`Rule::Serve`] shall hold also without a fence.
+    /// The bounds in force, if [`Rule::Serve`] must also hold without a fence.
     pub bounds: Option<Bounds>,
 }
 
-/// For how long a broker may serve with a view that lacks an acknowledged change.
+/// How long a broker may serve from a view that lacks an acknowledged change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// It lets new sessions in, nanoseconds after the answer: the lease.
+    /// The limit for accepting new sessions, in nanoseconds after the response: the lease.
     pub admit: u64,
-    /// It serves sessions that it has, nanoseconds after the answer: the lease and the grace.
+    /// The limit for serving existing sessions, in nanoseconds after the response: lease plus grace period.
     pub serve: u64,
 }
 
-/// What was broken.
+/// A rule that a history can violate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[expect(missing_docs, reason = "the module says what each means")]
 pub enum Rule {
@@ -67,20 +69,20 @@ pub enum Rule {
     Serve,
 }
 
-/// One broken rule, with the records that show it.
+/// A violation of a rule, with the records that demonstrate it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which rule.
+    /// The violated rule.
     pub rule: Rule,
-    /// Of which credential.
+    /// The affected credential.
     pub credential: u32,
-    /// How.
+    /// A description of the violation.
     pub text: String,
-    /// The numbers of the records that show it.
+    /// The numbers of the records that demonstrate it.
     pub records: Vec<usize>,
 }
 
-/// Records that a violation shows at most.
+/// The maximum number of records shown for a violation.
 const SHOWN_MAX: usize = 24;
 
 impl Violation {
@@ -88,7 +90,7 @@ impl Violation {
         Violation { rule, credential, text: text.into(), records: records.to_vec() }
     }
 
-    /// For people: the text, then the records in the order in which they were asked.
+    /// Formats the description, followed by the records in invocation order.
     #[must_use]
     pub fn show<'a>(&'a self, history: &'a History) -> impl fmt::Display + 'a {
         Shown { violation: self, history }
@@ -117,8 +119,9 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// Decides every rule. The log is the audit log's part about certificates, whole and in its order; no violation
-/// means that all promises were kept, so far as the history shows.
+/// Checks every rule. An empty result means that all guarantees held, as far as the history shows.
+///
+/// `log` must contain all audit log entries about certificates, in order.
 #[must_use]
 pub fn check(history: &History, log: &[Entry]) -> Vec<Violation> {
     let mut violations = linearizable(history);
@@ -130,7 +133,7 @@ pub fn check(history: &History, log: &[Entry]) -> Vec<Violation> {
     violations
 }
 
-/// Decides [`Rule::Linearizable`], which needs no log: at most one violation a credential.
+/// Checks [`Rule::Linearizable`], which needs no log. Returns at most one violation per credential.
 #[must_use]
 pub fn linearizable(history: &History) -> Vec<Violation> {
     let mut by_credential: Vec<Vec<usize>> = Vec::new();

@@ -1,10 +1,10 @@
-//! Revisions against real time, and reads against the replay.
+//! Checks revisions against real time, and reads against the replayed log.
 
 use super::log::Replay;
 use super::record::{Action, Outcome, Record, Time};
 use super::{History, Rule, Violation};
 
-/// A revision that was known to exist from a moment on, by which record.
+/// A revision known to exist from `since` on, as shown by record `by`.
 #[derive(Clone, Copy)]
 struct Known {
     since: Time,
@@ -70,7 +70,7 @@ fn later(revision: u64, before: Option<&Known>) -> Result<(), String> {
     }
 }
 
-/// A read shows a value that the log has, and not an older one than was known when it was asked for.
+/// Checks that a read returns a value from the log, no older than the revision known at its invocation.
 fn agrees(record: &Record, replay: &Replay, before: Option<&Known>) -> Result<(), String> {
     let Outcome::Seen { state, changed, at } = record.outcome else { return Ok(()) };
     let known = before.map_or(0, |known| known.revision);

@@ -1,16 +1,16 @@
-//! What processes did and were told, one record an operation.
+//! The requests and responses of the test's processes, one record per operation.
 
 use std::fmt;
 
-/// A moment of the run: nanoseconds since its start, on one monotonic clock.
+/// Nanoseconds since the start of the run, on one monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
 impl Time {
-    /// After everything: the response of an operation whose outcome is unknown.
+    /// Later than any other time. Used as the response time of an operation with an unknown outcome.
     pub const NEVER: Time = Time(u64::MAX);
 
-    /// So much later.
+    /// Adds `nanoseconds`, saturating.
     #[must_use]
     pub fn plus(self, nanoseconds: u64) -> Time {
         Time(self.0.saturating_add(nanoseconds))
@@ -35,18 +35,18 @@ pub enum State {
     Active,
     /// Refused until it is reactivated.
     Suspended,
-    /// Refused for ever.
+    /// Refused permanently.
     Revoked,
     /// Deleted.
     Gone,
 }
 
 impl State {
-    /// All.
+    /// All states.
     pub const ALL: [State; 5] =
         [State::Inactive, State::Active, State::Suspended, State::Revoked, State::Gone];
 
-    /// Whether it keeps its owner out.
+    /// Whether a credential in this state is rejected.
     #[must_use]
     pub fn is_denied(self) -> bool {
         self >= State::Suspended
@@ -65,21 +65,21 @@ impl fmt::Display for State {
     }
 }
 
-/// A change that an administrator asks for.
+/// A change that an administrator requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {
     /// Refuse until reactivated.
     Suspend,
     /// Undo a suspension.
     Reactivate,
-    /// Refuse for ever.
+    /// Refuse permanently.
     Revoke,
     /// Remove.
     Delete,
 }
 
 impl Change {
-    /// All.
+    /// All changes.
     pub const ALL: [Change; 4] = [Change::Suspend, Change::Reactivate, Change::Revoke, Change::Delete];
 }
 
@@ -94,27 +94,27 @@ impl fmt::Display for Change {
     }
 }
 
-/// A set of broker nodes by number, 0 to 63. A node keeps its number when its process starts anew.
+/// A set of broker nodes by number, 0 to 63. A node keeps its number when its process restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Brokers(pub u64);
 
 impl Brokers {
-    /// This one alone.
+    /// The set that contains only `broker`.
     ///
     /// # Panics
-    /// For a number above 63.
+    /// If `broker` is above 63.
     #[must_use]
     pub fn one(broker: u16) -> Brokers {
         Brokers(1_u64.checked_shl(broker.into()).expect("a run has at most 64 brokers"))
     }
 
-    /// With those of another set.
+    /// Returns the union of two sets.
     #[must_use]
     pub fn and(self, others: Brokers) -> Brokers {
         Brokers(self.0 | others.0)
     }
 
-    /// Whether it is among them.
+    /// Whether the set contains `broker`.
     #[must_use]
     pub fn contains(self, broker: u16) -> bool {
         self.0 & Brokers::one(broker).0 != 0
@@ -127,101 +127,101 @@ impl fmt::Display for Brokers {
     }
 }
 
-/// What was asked.
+/// The request of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// A change of the credential's state.
     Change(Change),
-    /// The credential's state, linearizably.
+    /// A linearizable read of the credential's state.
     Read,
-    /// To wait until a revision is effective everywhere. The credential is the one whose change it was.
+    /// A wait for a revision to be effective everywhere. The record names the credential that it changed.
     Fence {
-        /// Which revision.
+        /// The revision to wait for.
         revision: u64,
     },
-    /// To be let in.
+    /// A connection attempt.
     Connect {
-        /// At which broker.
+        /// The broker's number.
         broker: u16,
     },
-    /// To publish on a session.
+    /// A publish on an existing session.
     Publish {
-        /// At which broker.
+        /// The broker's number.
         broker: u16,
     },
-    /// A sign of life of a session.
+    /// A ping on an existing session.
     Ping {
-        /// At which broker.
+        /// The broker's number.
         broker: u16,
     },
 }
 
-/// What was answered.
+/// The response to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing, or nothing that tells: the operation may take effect at any time after its invocation, or never.
+    /// No conclusive response. The operation may take effect at any time after its invocation, or never.
     Unknown,
-    /// That it had no effect and will have none.
+    /// The operation had no effect and will have none.
     NotDone,
-    /// The change is made.
+    /// The change was made.
     Done {
-        /// Its position in the log.
+        /// The change's position in the log.
         revision: u64,
     },
     /// The state does not allow the change.
     Refused {
-        /// Which state that is.
+        /// The state that prevented the change.
         state: State,
     },
-    /// The state.
+    /// The result of a read.
     Seen {
-        /// As it is.
+        /// The state that was read.
         state: State,
-        /// The revision of its last change; zero where that was not told.
+        /// The revision of the last change, or zero if not reported.
         changed: u64,
-        /// The revision at which it was read; zero where that was not told.
+        /// The revision of the read, or zero if not reported.
         at: u64,
     },
     /// The fence is complete.
     Complete {
-        /// The nodes of which it said that their lease and grace ran out.
+        /// The nodes whose lease and grace period were reported as expired.
         fenced: Brokers,
-        /// The nodes of which it said that they are bounded by nothing.
+        /// The nodes for which no bound was reported to hold.
         unconfirmed: Brokers,
     },
     /// The fence ended, and some nodes had not confirmed.
     Incomplete,
-    /// Let in; published, with an acknowledgement or a delivery; alive.
+    /// The connection was accepted, the message acknowledged or delivered, or the ping answered.
     Served,
-    /// Kept out; neither acknowledged nor delivered; dead.
+    /// The connection was rejected, the message neither acknowledged nor delivered, or the session dead.
     Denied,
 }
 
-/// One operation. Its number is its place in the history.
+/// One operation. Its number is its index in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Who did it: one operation after the other.
+    /// The issuing process. Each process runs one operation at a time.
     pub process: u32,
-    /// On which credential, by number.
+    /// The credential's number.
     pub credential: u32,
-    /// What.
+    /// The request.
     pub action: Action,
-    /// When it was asked.
+    /// The time of the request.
     pub invoked: Time,
-    /// When the answer was there; [`Time::NEVER`] where it is unknown.
+    /// The time of the response, or [`Time::NEVER`] if the outcome is unknown.
     pub responded: Time,
-    /// The answer.
+    /// The response.
     pub outcome: Outcome,
 }
 
 impl Record {
-    /// The answer was there before the other was asked.
+    /// Whether this operation completed before `other` was invoked.
     #[must_use]
     pub fn precedes(&self, other: &Record) -> bool {
         self.responded < other.invoked
     }
 
-    /// It was under way at the same time as the other.
+    /// Whether this operation was concurrent with `other`.
     #[must_use]
     pub fn overlaps(&self, other: &Record) -> bool {
         !self.precedes(other) && !other.precedes(self)

@@ -1,4 +1,4 @@
-//! The register "state of a credential": what each change makes of each state.
+//! Models a credential's state as a register, with these transitions:
 //!
 //! ```text
 //!     inactive ──first authentication──▶ active ──suspend──▶ suspended ──reactivate──▶ (the state before)
@@ -6,11 +6,11 @@
 //!     inactive, active, suspended ── revoke ──▶ revoked            any ── delete ──▶ gone
 //! ```
 //!
-//! Written from the diagram and not from the product's code, which it judges.
+//! Written from the diagram, independently of the code under test.
 
 use super::record::{Change, State};
 
-/// The register's value: more than a reader sees, because a reactivation goes back to the state before.
+/// The register's value. It holds more than a reader sees, because reactivation restores the earlier state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Register {
     /// Never used.
@@ -21,14 +21,14 @@ pub enum Register {
     SuspendedUnused,
     /// Suspended when it was in use.
     SuspendedUsed,
-    /// Refused for ever.
+    /// Refused permanently.
     Revoked,
     /// Deleted.
     Gone,
 }
 
 impl Register {
-    /// All.
+    /// All values.
     pub const ALL: [Register; 6] = [
         Register::Inactive,
         Register::Active,
@@ -38,7 +38,7 @@ impl Register {
         Register::Gone,
     ];
 
-    /// What a reader sees.
+    /// The state that a reader sees.
     #[must_use]
     pub fn state(self) -> State {
         match self {
@@ -50,7 +50,7 @@ impl Register {
         }
     }
 
-    /// After a change; `None` where the state refuses it.
+    /// Returns the value after a change, or `None` if the state does not allow it.
     #[must_use]
     pub fn after(self, change: Change) -> Option<Register> {
         match (change, self) {
@@ -66,7 +66,8 @@ impl Register {
         }
     }
 
-    /// After a report of its first use; `None` where that changes nothing. The report may come after a suspension.
+    /// Returns the value after the first use is reported, or `None` if it is unchanged. The report may arrive
+    /// after a suspension.
     #[must_use]
     pub fn used(self) -> Option<Register> {
         match self {

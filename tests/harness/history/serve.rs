@@ -1,9 +1,9 @@
-//! Nobody is served by a view that a promise has ruled out.
+//! Checks that no client is served from a view that a guarantee has ruled out.
 //!
-//! A completed fence of revision r says that from then on every broker that it doesn't except serves by a view at r
-//! or later; so does an acknowledged change when the lease, and for sessions that exist the grace, have run out after
-//! it. What is served afterwards needs a view from there on in which the credential is let in: the one at r, or one
-//! that a change made which was asked for before the service ended.
+//! A completed fence of revision r guarantees that every broker it does not exclude serves from a view at r
+//! or later. An acknowledged change guarantees the same once the lease has expired, plus the grace period for
+//! existing sessions. Any later service needs such a view in which the credential is allowed: either the view
+//! at r, or one produced by a change that was requested before the service ended.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub(super) fn check(history: &History, replay: &Replay) -> Vec<Violation> {
     violations
 }
 
-/// The value at the floor, where it and everything after it that could be in a view deny the credential.
+/// Returns the value at the floor, if it and every later value that a view could hold deny the credential.
 fn denied<'a>(history: &History, replay: &'a Replay, record: &Record, floor: Floor) -> Option<&'a Value> {
     let value = replay.at(record.credential, floor.revision)?;
     let asked = |value: &Value| match (value.entry.event, value.entry.operation) {

@@ -1,22 +1,22 @@
-//! Counts of what a history holds.
+//! Operation counts for a history.
 
 use std::fmt;
 
 use super::History;
 use super::record::{Action, Brokers, Outcome};
 
-/// How operations of some kind ended.
+/// The outcomes of one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ended {
-    /// Asked.
+    /// All invocations.
     pub invoked: u64,
-    /// Answered as wanted: done, seen, complete, served.
+    /// Successful: done, seen, complete or served.
     pub acknowledged: u64,
-    /// Answered that the state does not allow it; kept out.
+    /// Rejected because of the credential's state.
     pub refused: u64,
-    /// Answered that nothing happened; of a fence, that nodes have not confirmed.
+    /// Reported as having no effect or, for a fence, as incomplete.
     pub not_done: u64,
-    /// Not answered, or not so that it tells.
+    /// Without a conclusive response.
     pub unknown: u64,
 }
 
@@ -47,7 +47,7 @@ impl fmt::Display for Ended {
 /// Counts by kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// All of them.
+    /// All operations.
     pub operations: Ended,
     /// Changes of state.
     pub changes: Ended,
@@ -55,11 +55,11 @@ pub struct Summary {
     pub reads: Ended,
     /// Fences.
     pub fences: Ended,
-    /// Fences that were complete because a node's lease and grace had run out.
+    /// Fences that completed because a node's lease and grace period had expired.
     pub fenced: u64,
-    /// Of connecting.
+    /// Connection attempts.
     pub connects: Ended,
-    /// On sessions: publishes and signs of life.
+    /// Publishes and pings on existing sessions.
     pub uses: Ended,
 }
 

@@ -1,9 +1,9 @@
 //! Hosts for processes, and faults between them.
 //!
-//! With the rights for it (root, `ip`, `nft`) each host is a network namespace on a switch of the test's own, and faults
-//! drop packets. Without them all processes share the loopback interface, each listener is reached through relays, one
-//! for each connection, and faults act on the streams in these: see [`proxies`]. [`Hosts::start`] chooses and says which;
-//! `REVOQ_TEST_NETWORK` set to `namespaces` or `proxies` decides it beforehand.
+//! With root, `ip` and `nft`, each host is a network namespace on a private switch, and faults drop packets.
+//! Otherwise all processes share the loopback interface, each connection passes through a relay, and faults
+//! act on the relayed streams: see [`proxies`]. [`Hosts::start`] chooses the mode and prints it. Set
+//! `REVOQ_TEST_NETWORK` to `namespaces` or `proxies` to force one.
 
 mod namespaces;
 pub mod proxies;
@@ -23,11 +23,11 @@ use proxies::Proxies;
 /// One host of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Host {
-    /// Where the test itself runs, with its devices and administrators.
+    /// The host of the test itself, with its devices and administrators.
     Test,
-    /// Of replica `n`, from 0.
+    /// The host of replica `n`, from 0.
     Replica(usize),
-    /// Of broker `n`, from 0.
+    /// The host of broker `n`, from 0.
     Broker(usize),
 }
 
@@ -41,18 +41,18 @@ impl fmt::Display for Host {
     }
 }
 
-/// Of a hundred packets from the first host to the second so many are lost; all: the way is cut.
+/// The packet loss from the first host to the second, in percent. At 100 the direction is blocked.
 pub(crate) type Faults = BTreeMap<(Host, Host), u8>;
 
-/// Every packet.
+/// Total packet loss, in percent.
 pub(crate) const ALL: u8 = 100;
 
 /// A listener of a host.
 #[derive(Clone, Copy, Debug)]
 pub struct Listener {
-    /// Where the process listens.
+    /// The address that the process binds.
     pub listen: SocketAddr,
-    /// Where the others reach it.
+    /// The address that other hosts connect to.
     pub reached: SocketAddr,
 }
 
@@ -61,7 +61,7 @@ enum Network {
     Proxies(Proxies),
 }
 
-/// The hosts of one lab. They are removed with it.
+/// The hosts of one lab, removed on drop.
 pub struct Hosts {
     members: Vec<Host>,
     network: Network,
@@ -69,7 +69,7 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    /// Makes these hosts, beside [`Host::Test`], which is always there.
+    /// Creates the given hosts. [`Host::Test`] always exists.
     pub async fn start(members: &[Host]) -> Result<Hosts> {
         let wanted = std::env::var("REVOQ_TEST_NETWORK").ok();
         let network = match wanted.as_deref() {
@@ -97,7 +97,7 @@ impl Hosts {
         }
     }
 
-    /// A program to be started on that host.
+    /// Builds a command that runs `program` on `host`.
     pub fn command(&self, host: Host, program: impl AsRef<OsStr>) -> Command {
         match &self.network {
             Network::Namespaces(namespaces) => namespaces.command(host, program.as_ref()),
@@ -105,7 +105,7 @@ impl Hosts {
         }
     }
 
-    /// A listener for a process of that host, at that port if the host has an address of its own.
+    /// Allocates a listener on `host`. `port` is used only if the host has its own address.
     pub async fn listener(&self, host: Host, port: u16) -> Result<Listener> {
         match &self.network {
             Network::Namespaces(namespaces) => {
@@ -116,34 +116,34 @@ impl Hosts {
         }
     }
 
-    /// That process runs on that host from now on. Call it before the process connects anywhere.
+    /// Records that process `pid` runs on `host`. Call this before the process opens any connection.
     pub(crate) fn started(&self, host: Host, pid: u32) {
         if let Network::Proxies(proxies) = &self.network {
             proxies.started(host, pid);
         }
     }
 
-    /// Drops everything between the two, both ways.
+    /// Drops all packets between two hosts, in both directions.
     pub async fn cut(&self, a: Host, b: Host) -> Result<()> {
         self.change(|faults| faults.extend([((a, b), ALL), ((b, a), ALL)])).await
     }
 
-    /// Drops what `from` sends to `to`; the other direction passes.
+    /// Drops all packets from `from` to `to`. The reverse direction is unaffected.
     pub async fn cut_oneway(&self, from: Host, to: Host) -> Result<()> {
         self.lose(from, to, ALL).await
     }
 
-    /// Drops everything on these ways, each from the first to the second.
+    /// Drops all packets from the first host of each pair to the second.
     pub async fn cut_ways(&self, ways: &[(Host, Host)]) -> Result<()> {
         self.change(|faults| faults.extend(ways.iter().map(|way| (*way, ALL)))).await
     }
 
-    /// Loses that share of the packets from `from` to `to`, in percent; 0 ends it.
+    /// Drops `percent` percent of the packets from `from` to `to`. 0 clears the fault.
     pub async fn lose(&self, from: Host, to: Host, percent: u8) -> Result<()> {
         self.change(|faults| set(faults, (from, to), percent)).await
     }
 
-    /// Loses that share of all packets between this host and the other hosts of processes, both ways.
+    /// Drops `percent` percent of the packets between `host` and the other cluster hosts, in both directions.
     pub async fn loss(&self, host: Host, percent: u8) -> Result<()> {
         self.change(|faults| {
             for other in self.others(host) {
@@ -154,12 +154,12 @@ impl Hosts {
         .await
     }
 
-    /// Cuts this host off from the other hosts of processes. The test still reaches it.
+    /// Isolates `host` from the other cluster hosts. The test can still reach it.
     pub async fn isolate(&self, host: Host) -> Result<()> {
         self.loss(host, ALL).await
     }
 
-    /// Cuts every way between a host of one list and a host of the other.
+    /// Partitions the hosts in `one` from those in `other`.
     pub async fn split(&self, one: &[Host], other: &[Host]) -> Result<()> {
         self.change(|faults| {
             for (a, b) in one.iter().flat_map(|a| other.iter().map(|b| (*a, *b))) {
@@ -169,7 +169,7 @@ impl Hosts {
         .await
     }
 
-    /// Ends every fault.
+    /// Clears all faults.
     pub async fn heal(&self) -> Result<()> {
         self.change(Faults::clear).await
     }

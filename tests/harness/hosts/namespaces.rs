@@ -1,8 +1,8 @@
-//! Hosts that are network namespaces on one switch, which is a bridge in a namespace of its own.
+//! Hosts as network namespaces on one switch, which is a bridge in its own namespace.
 //!
-//! The lab number n gives the subnet 10.77.n.0/24, the test's own interface `revoq<n>`, and, with the test's process id,
-//! the names `revoq-<pid>-<n>-<host>` of the namespaces. The interface is made first: of two labs that want the same
-//! number one fails there and takes the next.
+//! The lab number n determines the subnet 10.77.n.0/24, the test's interface `revoq<n>` and, with the test's
+//! PID, the namespace names `revoq-<pid>-<n>-<host>`. The interface is created first, so if two labs pick the
+//! same number, one fails at that step and tries the next.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -40,7 +40,7 @@ pub(super) struct Namespaces {
 }
 
 impl Namespaces {
-    /// Makes them; an error where the rights or the programs are missing.
+    /// Creates the namespaces. Fails if the privileges or tools are missing.
     pub(super) async fn start(hosts: &[Host]) -> Result<Namespaces> {
         ensure!(hosts.len() <= HOSTS_MAX, "{} hosts are more than {HOSTS_MAX}", hosts.len());
         ensure!(rustix::process::geteuid().is_root(), "only root can make them");
@@ -96,7 +96,7 @@ impl Namespaces {
         command
     }
 
-    /// Puts these faults into force, and no other.
+    /// Replaces the active faults with `faults`.
     pub(super) async fn apply(&self, faults: &Faults) -> Result<()> {
         let mut rules = self.rules.lock().await;
         for host in &self.hosts {
@@ -112,7 +112,8 @@ impl Namespaces {
         Ok(())
     }
 
-    /// What is lost is lost at the receiver. The test has no rules: what it would lose is lost at the sender.
+    /// Packets are dropped at the receiver. The test's host has no rules, so packets to it are dropped at the
+    /// sender.
     fn rules(&self, host: Host, faults: &Faults) -> String {
         let mut rules = String::new();
         for ((from, to), percent) in faults {
@@ -121,7 +122,7 @@ impl Namespaces {
                 (from, Host::Test) if from == host => format!("out ip daddr {}", self.address(Host::Test)),
                 _ => continue,
             };
-            // nft takes no comparison that is always true.
+            // nft rejects a comparison that is always true.
             let share = match *percent {
                 ALL => String::new(),
                 percent => format!("numgen random mod {ALL} < {percent} "),
@@ -134,7 +135,8 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        // The interface goes with the switch, where its other end is; by its name, should that not have been made.
+        // Deleting the switch removes the interface, whose peer is there. Also delete the interface by name,
+        // in case the switch was never created.
         let mut names = vec![self.name(SWITCH)];
         names.extend(self.hosts.iter().map(|host| self.name(host)));
         for name in names {
@@ -148,7 +150,7 @@ fn interface(lab: u8) -> String {
     format!("revoq{lab}")
 }
 
-/// Makes the interface of the first free number.
+/// Reserves the first free lab number by creating its interface.
 async fn take_number() -> Result<u8> {
     let start = std::process::id();
     for offset in 0..LABS_MAX {
@@ -165,7 +167,7 @@ async fn take_number() -> Result<u8> {
     bail!("all {LABS_MAX} numbers of labs are taken: `ip link` shows by whom")
 }
 
-/// Removes the namespaces of tests that were killed, and what still runs in them.
+/// Removes the namespaces of killed tests, and any processes still running in them.
 async fn remove_leftovers() -> Result<()> {
     let list = feed("ip", &["netns", "list"], "").await?;
     for name in list.lines().filter_map(|line| line.split(' ').next()) {
@@ -173,7 +175,7 @@ async fn remove_leftovers() -> Result<()> {
         if pid.parse::<u32>().is_err() || Path::new("/proc").join(pid).exists() {
             continue;
         }
-        // Another test may be doing the same at this moment: what is gone already is no error.
+        // Another test may be cleaning up concurrently, so ignore anything that is already gone.
         let inside = feed("ip", &["netns", "pids", name], "").await.unwrap_or_default();
         for pid in inside.lines().filter_map(|pid| rustix::process::Pid::from_raw(pid.parse().ok()?)) {
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
@@ -183,14 +185,14 @@ async fn remove_leftovers() -> Result<()> {
     Ok(())
 }
 
-/// Runs a program with that standard input; its standard output. What it says on standard error is the error.
+/// Runs a program with `input` and returns its standard output. An error includes its standard error.
 async fn feed(program: &str, arguments: &[&str], input: &str) -> Result<String> {
     let shown = || format!("{program} {}", arguments.join(" "));
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn().with_context(shown)?;
     let mut stdin = child.stdin.take().context("its input is piped")?;
-    // One that ends without reading says why on standard error.
+    // A program that exits without reading its input reports the reason on standard error.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
     let output = child.wait_with_output().await.with_context(shown)?;
@@ -201,7 +203,7 @@ async fn feed(program: &str, arguments: &[&str], input: &str) -> Result<String> 
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// For what may be gone already.
+/// Runs `ip` and ignores failure, because the object may already be gone.
 fn run_and_forget(arguments: &[&str]) {
     let mut command = std::process::Command::new("ip");
     let _ = command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();

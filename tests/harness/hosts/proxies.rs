@@ -1,9 +1,9 @@
-//! Hosts without namespaces: every listener of a process is reached through a relay on loopback, and faults act there.
+//! Hosts without namespaces: every listener is reached through a loopback relay, which injects the faults.
 //!
-//! A relay finds out whose connection it has taken by the process that holds the socket at the other end. What a fault
-//! does to packets a relay does to the stream: a way that is cut passes no byte, and no end of the stream either, until
-//! it is healed, as TCP would send again what was lost; a share that is lost comes late by the time in which TCP
-//! notices. Nobody can connect over a way that is cut, but here the client's kernel says that it has connected.
+//! A relay identifies the source host by the process that owns the peer socket, and emulates the effect of
+//! packet loss on the stream. A blocked direction passes neither data nor end of stream until it is healed,
+//! as TCP would retransmit the lost packets. Partial loss delays data by the retransmission timeout. Unlike
+//! on a real network, a client's `connect` succeeds even if the direction is blocked.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,16 +22,15 @@ use tokio::time::sleep;
 
 use super::{ALL, Faults, Host, Listener};
 
-/// TCP sends a lost packet again after this long, at the least.
+/// The minimum TCP retransmission timeout.
 const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 const CHUNK: usize = 16 * 1024;
 
-/// Where no port is drawn for a connection or a listener on port 0, as far as systems are set up as they mostly are:
-/// what is free now is so when the process binds it.
+/// Below the usual ephemeral port range, so that a free port is still free when the process binds it.
 const PORTS: std::ops::Range<u16> = 10_000..30_000;
 const ATTEMPTS: usize = 100;
 
-/// A port that nobody listens on, and that the system gives to nobody meanwhile.
+/// Finds an unused port that the system will not assign as an ephemeral port.
 async fn free_port() -> Result<SocketAddr> {
     for _ in 0..ATTEMPTS {
         let port = rand::rng().random_range(PORTS);
@@ -43,7 +42,7 @@ async fn free_port() -> Result<SocketAddr> {
     bail!("no free port in {PORTS:?} after {ATTEMPTS} attempts")
 }
 
-/// The relays of one lab. They end when this is dropped.
+/// The relays of one lab, stopped on drop.
 #[derive(Default)]
 pub(super) struct Proxies {
     shared: Arc<Shared>,
@@ -53,7 +52,7 @@ pub(super) struct Proxies {
 #[derive(Default)]
 struct Shared {
     faults: watch::Sender<Faults>,
-    /// Processes that run on a host, or did.
+    /// The host of every process started so far.
     processes: std::sync::Mutex<Vec<(u32, Host)>>,
 }
 
@@ -64,7 +63,7 @@ impl Drop for Proxies {
 }
 
 impl Proxies {
-    /// A free port for a process of that host, and the relay in front of it.
+    /// Allocates a free port for a process on `host`, and starts a relay in front of it.
     pub(super) async fn listener(&self, host: Host) -> Result<Listener> {
         let listen = free_port().await?;
         let relay = TcpListener::bind("127.0.0.1:0").await?;
@@ -76,7 +75,7 @@ impl Proxies {
                 let shared = Arc::clone(&shared);
                 let ends = (address, reached);
                 connections.spawn(async move { shared.relay(client, ends, listen, host).await });
-                // Those that have ended make room.
+                // Reap finished connections.
                 while connections.try_join_next().is_some() {}
             }
         });
@@ -94,14 +93,14 @@ impl Proxies {
 }
 
 impl Shared {
-    /// Serves one connection to its end.
+    /// Relays one connection until it closes.
     async fn relay(&self, client: TcpStream, ends: (SocketAddr, SocketAddr), server: SocketAddr, host: Host) {
         let from = self.owner(ends).unwrap_or(Host::Test);
         for way in [(from, host), (host, from)] {
             self.open(way).await;
         }
         let Ok(server) = TcpStream::connect(server).await else {
-            // As a port where nobody listens: with a reset.
+            // Send a reset, as a closed port would.
             let _ = set_socket_linger(&client, Some(Duration::ZERO));
             return;
         };
@@ -113,13 +112,13 @@ impl Shared {
         );
     }
 
-    /// One direction of a connection, until its end has passed.
+    /// Relays one direction of a connection until end of stream.
     async fn pump(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, way: (Host, Host)) {
         let mut chunk = vec![0; CHUNK];
         loop {
             let count = from.read(&mut chunk).await.unwrap_or(0);
             self.pass(way).await;
-            // One that has gone takes nothing; its own end goes the other way.
+            // Writes to a closed peer fail. The opposite direction relays its end of stream.
             if count == 0 || to.write_all(&chunk[..count]).await.is_err() {
                 let _ = to.shutdown().await;
                 return;
@@ -127,7 +126,7 @@ impl Shared {
         }
     }
 
-    /// Waits until the way is not cut, and as much longer as a loss delays.
+    /// Waits until the direction is unblocked, plus any delay due to packet loss.
     async fn pass(&self, way: (Host, Host)) {
         self.open(way).await;
         while rand::rng().random_range(0..ALL) < self.lost(way) {
@@ -147,8 +146,8 @@ impl Shared {
         let _ = open.await;
     }
 
-    /// On which host the process runs that holds the socket from the first address to the second; the test's own ones are
-    /// on none.
+    /// Finds the host whose process owns the socket from the first address to the second. Returns `None` for
+    /// the test's own sockets.
     fn owner(&self, ends: (SocketAddr, SocketAddr)) -> Option<Host> {
         let inode = inode(ends).ok()?;
         let link = format!("socket:[{inode}]");
@@ -157,12 +156,12 @@ impl Shared {
     }
 }
 
-/// The number of the socket that is connected from the first address to the second. Several may share the first.
+/// The inode of the socket connected from `local` to `remote`. Several sockets may share `local`.
 fn inode((local, remote): (SocketAddr, SocketAddr)) -> Result<String> {
     let (local_port, remote_port) = (format!(":{:04X}", local.port()), format!(":{:04X}", remote.port()));
     let table = std::fs::read_to_string("/proc/net/tcp")?;
     let mut rows = table.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>());
-    // Columns: number, local address, remote address, ..., inode, which is 0 for a connection that nobody holds.
+    // Columns: number, local address, remote address, ..., inode (0 if no process owns the socket).
     let is_it = |row: &Vec<&str>| {
         row.len() > 9 && row[1].ends_with(&local_port) && row[2].ends_with(&remote_port) && row[9] != "0"
     };

@@ -1,4 +1,4 @@
-//! What was published, who was subscribed when, what came, and which nodes failed: the record by which brokers are judged.
+//! The record against which brokers are checked: publishes, subscriptions, receipts and node failures.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,11 @@ use revoq_mqtt::{Publish, QoS, Topic, TopicFilter};
 
 use super::faults::{Node, Outage};
 
-/// Moments are numbers of a clock that each entry advances: of two events of different clients the order is known as far
-/// as one has heard of the other through the broker.
+/// A logical clock that every entry advances. Events of different clients are ordered only to the extent that
+/// they are causally related through the broker.
 pub(super) type Moment = u64;
 
-/// A message by its place in [`Book::sent`]; those of one client ascend in the order of its PUBLISH packets.
+/// A message's index in [`Book::sent`]. One client's keys ascend in the order of its PUBLISH packets.
 pub(super) type Key = usize;
 
 #[derive(Default)]
@@ -18,14 +18,14 @@ pub(super) struct Book {
     pub(super) now: Moment,
     pub(super) sent: Vec<Sent>,
     pub(super) records: Vec<Record>,
-    /// Sessions are those of the cluster, and any node goes on with them. All nodes are judged as one then, which is number 0.
+    /// Whether sessions are replicated, so that any node can resume them. All nodes then count as node 0.
     pub(super) is_replicated: bool,
     pub(super) nodes: Vec<Node>,
-    /// One after the other.
+    /// In chronological order, without overlap.
     pub(super) outages: Vec<Outage>,
-    /// The retained messages that new subscribers found on each node when all was quiet.
+    /// The retained messages that a new subscriber received from each node after traffic had stopped.
     pub(super) retained: Vec<BTreeMap<Topic, Key>>,
-    /// What no reader of the standard would have sent.
+    /// Protocol violations that clients observed.
     pub(super) faults: Vec<String>,
 }
 
@@ -35,46 +35,46 @@ pub(super) struct Sent {
     pub(super) qos: QoS,
     pub(super) size: usize,
     pub(super) retain: bool,
-    /// Published by the broker, once its client is gone.
+    /// Whether the broker publishes this as a will.
     pub(super) is_will: bool,
-    /// Before its first byte left.
+    /// Just before the first transmission.
     pub(super) first: Moment,
-    /// Before it was sent for the last time.
+    /// Just before the last transmission.
     pub(super) last: Moment,
-    /// PUBACK, or PUBREC, came. Of a will: its connection ended, and not by DISCONNECT.
+    /// When PUBACK or PUBREC arrived. For a will, when its connection ended without DISCONNECT.
     pub(super) acknowledged: Option<Moment>,
-    /// How often it was sent.
+    /// The number of transmissions.
     pub(super) times: usize,
 }
 
 impl Sent {
-    /// How often the broker may have routed it: a PUBLISH of QoS 2 that is sent again is not a new one.
+    /// How many times the broker may have routed the message. A QoS 2 retransmission is not routed again.
     pub(super) fn routed(&self) -> usize {
         if self.qos == QoS::AtLeastOnce { self.times } else { 1 }
     }
 }
 
-/// Of one client.
+/// The history of one client.
 #[derive(Default)]
 pub(super) struct Record {
-    /// On which it lives.
+    /// The node that the client connects to.
     pub(super) node: usize,
-    /// Member of the shared group: the group is judged as one.
+    /// Whether the client belongs to the shared subscription group, which is checked as a whole.
     pub(super) shares: bool,
-    /// Counts its sessions.
+    /// Incremented for each new session.
     pub(super) epoch: u32,
     pub(super) connections: Vec<Presence>,
     pub(super) spans: Vec<Span>,
     pub(super) receipts: Vec<Receipt>,
-    /// Of the connection that it has.
+    /// The will of the current connection.
     pub(super) will: Option<Key>,
 }
 
-/// A connection. Other nodes send what a client subscribes to only while it is there.
+/// The lifetime of a connection. Other nodes forward messages for a client only while it is connected.
 pub(super) struct Presence {
-    /// CONNACK came.
+    /// When CONNACK arrived.
     pub(super) since: Moment,
-    /// Before its end was begun, or could begin.
+    /// Just before the connection began to close, or could have.
     pub(super) until: Option<Moment>,
 }
 
@@ -84,31 +84,31 @@ pub(super) struct Span {
     pub(super) filter: TopicFilter,
     pub(super) qos: QoS,
     pub(super) epoch: u32,
-    /// Before SUBSCRIBE left.
+    /// Just before SUBSCRIBE was sent.
     pub(super) asked: Moment,
-    /// SUBACK came.
+    /// When SUBACK arrived.
     pub(super) granted: Option<Moment>,
-    /// Before UNSUBSCRIBE, or what ends the session, left.
+    /// Just before UNSUBSCRIBE, or the packet that ends the session, was sent.
     pub(super) left: Option<Moment>,
-    /// UNSUBACK, or CONNACK of the next session, came.
+    /// When UNSUBACK, or the next session's CONNACK, arrived.
     pub(super) gone: Option<Moment>,
 }
 
 impl Span {
-    /// It holds for certain when the message is sent for the first time.
+    /// Whether the subscription was granted before the message was first sent.
     pub(super) fn precedes(&self, sent: &Sent) -> bool {
         self.granted.is_some_and(|granted| granted < sent.first)
     }
 }
 
-/// A message that came; not what a client recognises as sent again at QoS 2.
+/// A received message. Retransmissions that the client recognizes at QoS 2 are not recorded.
 pub(super) struct Receipt {
     pub(super) key: Key,
     pub(super) at: Moment,
     pub(super) qos: QoS,
     pub(super) dup: bool,
     pub(super) epoch: u32,
-    /// The exchange was brought to its end from the client's side: nothing is owed any more.
+    /// Whether the client completed its side of the exchange, so that no redelivery is due.
     pub(super) is_complete: bool,
 }
 
@@ -118,7 +118,7 @@ impl Book {
         self.now
     }
 
-    /// A message that is about to be published for the first time.
+    /// Records a message that is about to be published for the first time.
     pub(super) fn publishes(&mut self, by: usize, topic: &Topic, qos: QoS, size: usize) -> Key {
         let first = self.tick();
         self.sent.push(Sent {
@@ -136,7 +136,7 @@ impl Book {
         self.sent.len() - 1
     }
 
-    /// The same message once more.
+    /// Records a retransmission.
     pub(super) fn publishes_again(&mut self, key: Key) {
         let now = self.tick();
         let sent = &mut self.sent[key];
@@ -152,7 +152,7 @@ impl Book {
         self.faults.push(format!("client {client}: {what}"));
     }
 
-    /// A message that came; its place among the receipts of the client.
+    /// Records a received message, and returns its index among the client's receipts.
     pub(super) fn receives(&mut self, client: usize, key: Key, publish: &Publish) -> usize {
         let at = self.tick();
         let record = &mut self.records[client];
@@ -162,7 +162,7 @@ impl Book {
         record.receipts.len() - 1
     }
 
-    /// Which message this is; a fault if none like it was published.
+    /// Identifies a message, or records a fault if no such message was published.
     pub(super) fn recognise(&mut self, client: usize, topic: &Topic, payload: &[u8]) -> Option<Key> {
         let key = self.find(topic, payload);
         if key.is_none() {
@@ -179,13 +179,13 @@ impl Book {
         (sent.topic == *topic && payload == self::payload(key, sent.size)).then_some(key)
     }
 
-    /// CONNACK came.
+    /// Records a CONNACK.
     pub(super) fn connects(&mut self, client: usize) {
         let since = self.tick();
         self.records[client].connections.push(Presence { since, until: None });
     }
 
-    /// The connection is about to end, whoever ends it.
+    /// Records that either side is about to close the connection.
     pub(super) fn leaves(&mut self, client: usize) {
         let now = self.tick();
         let record = &mut self.records[client];
@@ -197,13 +197,14 @@ impl Book {
         }
     }
 
-    /// It is about to end by DISCONNECT. Should that be lost, its will may come.
+    /// Records that the client is about to send DISCONNECT. If that packet is lost, the will may be
+    /// published.
     pub(super) fn says_goodbye(&mut self, client: usize) {
         self.records[client].will = None;
         self.leaves(client);
     }
 
-    /// The session ends; what is owed in it is owed no more.
+    /// Records the end of the session. Its undelivered messages are no longer due.
     pub(super) fn session_ends(&mut self, client: usize) {
         let now = self.tick();
         for span in &mut self.records[client].spans {
@@ -211,7 +212,7 @@ impl Book {
         }
     }
 
-    /// A session begins, and the one before is gone for certain.
+    /// Records a new session, which confirms that the previous one is gone.
     pub(super) fn session_begins(&mut self, client: usize) {
         let now = self.tick();
         let record = &mut self.records[client];
@@ -224,7 +225,7 @@ impl Book {
 }
 
 impl Record {
-    /// How many receipts of each message there are, by message.
+    /// Groups the receipts by message.
     pub(super) fn by_key(&self) -> BTreeMap<Key, Vec<&Receipt>> {
         let mut found: BTreeMap<Key, Vec<&Receipt>> = BTreeMap::new();
         for receipt in &self.receipts {
@@ -234,7 +235,7 @@ impl Record {
     }
 }
 
-/// The number, and filling up to `size`.
+/// Builds a payload that holds `key`, padded to `size`.
 pub(super) fn payload(key: Key, size: usize) -> Vec<u8> {
     let mut text = format!("{key};").into_bytes();
     text.resize(text.len().max(size), b'x');

@@ -1,4 +1,4 @@
-//! One client: its side of the session, which outlives its connections, and the steps of its part.
+//! One client: its session state, which outlives its connections, and the execution of its steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -18,23 +18,23 @@ use super::faults::Node;
 use super::plan::{Draft, Draw, Leave, Part, Step};
 use crate::link::{Link, Route};
 
-/// The broker answers within this, on the busiest machine.
+/// Time limit for the broker to respond, even under heavy load.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
-/// A client that may go to another node waits no longer, ...
+/// The response timeout of a client that can fail over to another node.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// ... but tries again for so long.
+/// How long a client keeps retrying.
 const PERSISTS_FOR: Duration = Duration::from_secs(60);
-/// Between two attempts to reach a node that fails.
+/// The delay between attempts to reach a failing node.
 const PAUSE: Duration = Duration::from_millis(50);
-/// PUBLISH packets under way, well below the broker's Receive Maximum.
+/// The limit on PUBLISH packets in flight, well below the broker's Receive Maximum.
 const FLIGHTS_MAX: usize = 200;
 
-/// A PUBLISH of ours whose exchange is not at its end.
+/// An outgoing PUBLISH whose exchange is incomplete.
 pub(super) struct Flight {
     pub(super) packet_id: PacketId,
     pub(super) publish: Publish,
     pub(super) key: Key,
-    /// PUBREC came.
+    /// Whether PUBREC has arrived.
     pub(super) is_received: bool,
 }
 
@@ -45,22 +45,22 @@ pub(super) struct Client {
     pub(super) routes: Vec<Route>,
     pub(super) client_id: String,
     draw: Draw,
-    /// The session is one of the process that came after so many deaths of its node.
+    /// The node's `deaths` count when the session was last connected, or `None` without a session.
     session: Option<u32>,
-    /// In the order in which they were sent.
+    /// In the order sent.
     pub(super) flights: Vec<Flight>,
-    /// QoS 2 messages that came, by identifier, until PUBREL: the message and its receipt, if it has one.
+    /// Received QoS 2 messages that await PUBREL, each with the index of its receipt, if any.
     pub(super) taken: BTreeMap<PacketId, (Key, Option<usize>)>,
-    /// QoS 1 messages that came and that were not acknowledged.
+    /// Received QoS 1 messages that have not been acknowledged.
     pub(super) withheld: BTreeMap<PacketId, Key>,
     link: Option<Link>,
-    // Of the connection:
-    /// How its node was when it was begun.
+    // Per-connection state:
+    /// The node's state when the connection was opened.
     found: Node,
     pub(super) aliases: BTreeMap<u16, Topic>,
-    /// Of the broker's PUBLISH packets that count against our Receive Maximum.
+    /// The incoming PUBLISH packets that count against the client's Receive Maximum.
     pub(super) open: BTreeSet<PacketId>,
-    /// Answers to SUBSCRIBE, UNSUBSCRIBE and PINGREQ.
+    /// The number of responses to SUBSCRIBE, UNSUBSCRIBE and PINGREQ.
     pub(super) answers: usize,
     pub(super) acknowledges: bool,
 }
@@ -94,7 +94,7 @@ impl Client {
         }
     }
 
-    /// Takes steps of its part for as long as it is told to, after each.
+    /// Runs steps until `goes_on`, which is called after each step, returns `false`.
     pub(super) async fn play(&mut self, mut goes_on: impl FnMut(usize) -> bool) -> Result<()> {
         for taken in 1.. {
             let step = self.part.steps.draw();
@@ -118,7 +118,7 @@ impl Client {
         self.take(step).await
     }
 
-    /// Sees to it that it is connected; where its session is new, it subscribes.
+    /// Connects if necessary, and subscribes if the session is new.
     pub(super) async fn enter(&mut self) -> Result<()> {
         let node = self.node();
         if node != self.found && !node.fails() {
@@ -135,7 +135,7 @@ impl Client {
         Ok(())
     }
 
-    /// The same, again and again where that is excused.
+    /// Like `enter`, but retries after tolerated errors.
     pub(super) async fn arrive(&mut self) -> Result<()> {
         let deadline = Instant::now() + PERSISTS_FOR;
         while let Err(error) = self.enter().await {
@@ -144,7 +144,7 @@ impl Client {
         Ok(())
     }
 
-    /// Whether it ever subscribed to a filter in this session.
+    /// Whether the client has ever subscribed to the filter in this session.
     fn has_asked_for(&self, filter: usize) -> Result<bool> {
         let filter: TopicFilter = self.part.filters[filter].0.parse()?;
         let book = self.book.lock();
@@ -157,14 +157,16 @@ impl Client {
         book.nodes[book.records[self.number].node]
     }
 
-    /// Whether its node fails, or has failed since the connection was begun: then it may end connections, and refuse them. Any node
-    /// may at any time where another one can go on: on a busy machine leases run out by themselves.
+    /// Whether closed and refused connections are tolerated.
+    ///
+    /// They are if the node is failing or has failed since the connection was opened. With replicated
+    /// sessions they always are, because leases can expire on a busy machine without an injected fault.
     fn is_excused(&self) -> bool {
         let node = self.node();
         node.fails() || node != self.found || self.book.lock().is_replicated
     }
 
-    /// How long it waits for an answer.
+    /// The response timeout.
     fn patience(&self) -> Duration {
         if self.book.lock().is_replicated { PATIENCE } else { ANSWERS_WITHIN }
     }
@@ -191,7 +193,7 @@ impl Client {
         }
     }
 
-    /// Finishes every exchange of its own; then everything that was sent before has come, or never will.
+    /// Completes all outgoing exchanges. Afterwards, everything sent earlier has arrived or never will.
     pub(super) async fn finish(&mut self) -> Result<()> {
         let deadline = Instant::now() + PERSISTS_FOR;
         while let Err(error) = self.try_finish().await {
@@ -200,7 +202,7 @@ impl Client {
         Ok(())
     }
 
-    /// Listens, and comes back where that is excused.
+    /// Handles incoming packets for `time`, reconnecting first if necessary. Ignores tolerated errors.
     pub(super) async fn attend(&mut self, time: Duration) -> Result<()> {
         self.arrive().await?;
         match self.listen(time).await {
@@ -265,7 +267,7 @@ impl Client {
         let (link, answer) = timeout(self.patience(), attempt).await.context("no CONNACK")??;
         let Some(Packet::ConnAck(ack)) = answer else { bail!("CONNACK expected, not {answer:?}") };
         ensure!(ack.reason == ReasonCode::Success, "refused: {:?}", ack.reason);
-        // A node takes the sessions along that it had.
+        // A killed node loses its sessions.
         let has_session = self.session == Some(self.found.deaths);
         if ack.session_present != has_session {
             let what = if has_session { "the session is lost" } else { "a session that was not there" };
@@ -284,14 +286,14 @@ impl Client {
             book.connects(self.number);
             book.records[self.number].will = will;
             if book.is_replicated {
-                // Another node may give a message of QoS 1 another identifier.
+                // Another node may assign a different packet identifier to a QoS 1 message.
                 self.withheld.clear();
             }
         }
         self.send_again().await
     }
 
-    /// CONNECT, and the will that it has.
+    /// Builds a CONNECT, and returns it with the key of its will, if any.
     fn introduce(&mut self) -> Result<(Option<Key>, Connect)> {
         let is_v5 = self.part.version == Version::V5;
         let mut connect = Connect::new(self.part.version, self.client_id.parse()?);
@@ -314,7 +316,7 @@ impl Client {
         Ok((Some(key), connect))
     }
 
-    /// What is in flight, in order ([MQTT-4.4.0-1]).
+    /// Resends the packets in flight, in order ([MQTT-4.4.0-1]).
     async fn send_again(&mut self) -> Result<()> {
         let mut packets = Vec::new();
         for flight in &self.flights {
@@ -334,7 +336,7 @@ impl Client {
         self.withheld.clear();
     }
 
-    /// Writes a message down, and makes its packet.
+    /// Records a message and builds its packet.
     fn publish(&mut self, draft: &Draft) -> Packet {
         let topic: Topic = format!("o/{}/{}", self.number, draft.topic).parse().expect("a topic");
         let (key, retain) = {
@@ -361,7 +363,7 @@ impl Client {
         Packet::Publish(publish)
     }
 
-    /// The first one that is free: should a broker remember for too long what an identifier stood for, that soon shows.
+    /// Returns the lowest free identifier. Early reuse exposes a broker that remembers identifiers too long.
     fn free_id(&self) -> PacketId {
         let mut id = PacketId::FIRST;
         while self.flights.iter().any(|flight| flight.packet_id == id) {
@@ -377,7 +379,7 @@ impl Client {
         sent.with_context(|| format!("the broker ended {}", self.client_id))
     }
 
-    /// Handles what comes, for so long.
+    /// Handles incoming packets for `time`.
     pub(super) async fn listen(&mut self, time: Duration) -> Result<()> {
         let deadline = Instant::now() + time;
         loop {
@@ -389,7 +391,7 @@ impl Client {
         }
     }
 
-    /// Sends what is answered, and listens to its answer.
+    /// Sends a request and waits for its response.
     async fn answered(&mut self, packet: &Packet) -> Result<()> {
         let before = self.answers;
         self.send(std::slice::from_ref(packet)).await?;
@@ -431,7 +433,7 @@ impl Client {
             self.answered(&Packet::Unsubscribe(Unsubscribe { packet_id, user_properties, filters })).await?;
             let mut book = self.book.lock();
             let now = book.tick();
-            // And those whose end was never confirmed, because a node failed.
+            // Include earlier subscriptions whose end was never confirmed because a node failed.
             for span in book.records[self.number].spans[..=at].iter_mut().filter(|span| span.filter == filter)
             {
                 span.gone.get_or_insert(now);
@@ -483,7 +485,8 @@ impl Client {
         Ok(())
     }
 
-    /// The connection before ends, and says why; what came over it is for nobody.
+    /// Takes over the client's own session. The old connection must close with the correct reason, and any
+    /// messages on it are ignored.
     async fn take_over(&mut self) -> Result<()> {
         let mut before = self.link.take().context("it is connected")?;
         self.book.lock().leaves(self.number);
@@ -495,7 +498,7 @@ impl Client {
             }
         });
         ended.await.context("the connection that was taken over does not end")?;
-        // Where half a packet has left nothing can follow it.
+        // DISCONNECT is optional, because it cannot follow a partially written packet.
         if let Some(Packet::Disconnect(said)) = &last
             && said.reason != ReasonCode::SessionTakenOver
             && !self.is_excused()

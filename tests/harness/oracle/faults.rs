@@ -1,5 +1,6 @@
-//! Nodes and links that fail while clients play. Whoever makes them fail says so here: clients then come back where they would
-//! complain otherwise, and the judge knows what a fault excuses.
+//! Records the node and link faults that a test injects.
+//!
+//! Clients then reconnect instead of reporting an error, and the checker knows which losses a fault excuses.
 
 use std::sync::Arc;
 
@@ -7,17 +8,17 @@ use parking_lot::Mutex;
 
 use super::book::{Book, Moment, Sent};
 
-/// What fails.
+/// An injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The link between two nodes is cut.
     Cut(usize, usize),
-    /// A node stands still for longer than its lease and its grace, and runs on.
+    /// A node is paused for longer than its lease and grace period, and then resumes.
     Stopped(usize),
-    /// A node dies with all that it knows, and another one starts in its place.
+    /// A node is killed and loses its state, and a new one replaces it.
     Killed(usize),
-    /// Where sessions are those of the cluster: nodes, replicas and links fail, as many as it must bear. It excuses that connections
-    /// end, and nothing else.
+    /// With replicated sessions: as many node, replica and link failures as the cluster must tolerate. This
+    /// excuses closed connections and nothing else.
     Storm,
 }
 
@@ -43,9 +44,9 @@ impl Fault {
 /// One node, as its clients see it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Node {
-    /// Counts failures and recoveries: odd while it fails.
+    /// The number of failures and recoveries. Odd while the node is failing.
     pub(super) turns: u32,
-    /// Counts its deaths.
+    /// The number of times the node was killed.
     pub(super) deaths: u32,
 }
 
@@ -62,21 +63,21 @@ pub(super) struct Outage {
     pub(super) from: Moment,
     pub(super) until: Option<Moment>,
     pub(super) given_up: Option<GivenUp>,
-    /// No node offers anything to one that has died.
+    /// When the other nodes stopped offering messages to the failed node.
     pub(super) forgotten: Option<Moment>,
 }
 
-/// The others counted a node that stands still among those that are gone, and forgot what waited for it.
+/// Records that the other nodes declared a paused node gone and dropped the messages queued for it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GivenUp {
-    /// Not before that.
+    /// The earliest time at which this can have happened.
     pub(super) at: Moment,
     /// Messages that they counted as lost, by QoS.
     pub(super) counted: [f64; 3],
 }
 
 impl Outage {
-    /// Whether other nodes forgot one.
+    /// Whether the other nodes gave up on a node.
     pub(super) fn loses_a_node(&self) -> bool {
         matches!(self.fault, Fault::Killed(_)) || self.given_up.is_some()
     }
@@ -85,18 +86,18 @@ impl Outage {
         self.until.is_some_and(|until| until < moment)
     }
 
-    /// Whether a message for a shared subscription may be offered to a node that is lost, and later to another.
+    /// Whether a shared subscription's message may be offered to a node that is lost, and later to another.
     pub(super) fn diverts(&self, sent: &Sent) -> bool {
         self.loses_a_node() && self.forgotten.is_none_or(|forgotten| forgotten >= sent.first)
     }
 
-    /// Whether the node `from` may not know, when it gets a message, that a client of the node `to` subscribes, who does so for
-    /// certain since `known`.
+    /// Whether node `from` may be unaware, when it receives a message, of a subscription that has been active
+    /// on node `to` since `known`.
     pub(super) fn deafens(&self, (from, to): (usize, usize), known: Moment, sent: &Sent) -> bool {
         self.fault.is_between(from, to) && known >= self.from && !self.is_over_before(sent.first)
     }
 
-    /// Whether a message may be lost between two nodes. `arrived`: by then the second one has it, or never will.
+    /// Whether a message may be lost between two nodes. By `arrived`, it has reached `to` or never will.
     pub(super) fn swallows(&self, (from, to): (usize, usize), sent: &Sent, arrived: Option<Moment>) -> bool {
         let is_lost = match self.fault {
             Fault::Cut(..) | Fault::Storm => false,
@@ -107,12 +108,14 @@ impl Outage {
     }
 }
 
-/// For whoever makes nodes fail, one fault at a time: [`begin`](Faults::begin), [`disconnect`](Faults::disconnect) unless only
-/// a link is cut, [`end`](Faults::end), and [`forget`](Faults::forget) for a node that has died.
+/// A handle for reporting injected faults, one at a time.
+///
+/// Call [`begin`](Faults::begin), then [`disconnect`](Faults::disconnect) unless only a link is cut, then
+/// [`end`](Faults::end), and finally [`forget`](Faults::forget) for a killed node.
 pub struct Faults(pub(super) Arc<Mutex<Book>>);
 
 impl Faults {
-    /// Something is about to fail.
+    /// Records that a fault is about to begin.
     pub fn begin(&self, fault: Fault) {
         let mut book = self.0.lock();
         let from = book.tick();
@@ -122,7 +125,7 @@ impl Faults {
         }
     }
 
-    /// The node has died, or is about to run on: nobody is connected to it any more.
+    /// Records that the node has lost its clients, because it was killed or is about to resume.
     pub fn disconnect(&self) {
         let mut book = self.0.lock();
         let Some(outage) = book.outages.last().copied() else { return };
@@ -136,19 +139,20 @@ impl Faults {
         }
     }
 
-    /// The moment, for [`Faults::give_up`].
+    /// Returns the current logical time, for [`Faults::give_up`].
     pub fn now(&self) -> u64 {
         self.0.lock().tick()
     }
 
-    /// The others have given up the node that stands still, not before `at`, and counted so many messages as lost, by QoS.
+    /// Records that the other nodes gave up on the paused node, no earlier than `at`. `counted` is the number
+    /// of messages that they counted as lost, by QoS.
     pub fn give_up(&self, at: u64, counted: [f64; 3]) {
         if let Some(outage) = self.0.lock().outages.last_mut() {
             outage.given_up = Some(GivenUp { at, counted });
         }
     }
 
-    /// Messages cross every link again.
+    /// Records that messages cross every link again.
     pub fn end(&self) {
         let mut book = self.0.lock();
         let now = book.tick();
@@ -162,7 +166,7 @@ impl Faults {
         }
     }
 
-    /// The node that has died is no longer one of the cluster, for any other.
+    /// Records that no other node considers the killed node a member any more.
     pub fn forget(&self) {
         let mut book = self.0.lock();
         let now = book.tick();

@@ -1,4 +1,4 @@
-//! What a client does about the packets that come.
+//! A client's handling of incoming packets.
 
 use anyhow::{Context, Result, bail, ensure};
 use revoq_mqtt::{Ack, Packet, Publish, QoS, ReasonCode, Version};
@@ -72,7 +72,7 @@ impl Client {
         self.send(&[Packet::PubAck(ack)]).await
     }
 
-    /// Writes it down, unless it was retained when the client subscribed: those are looked at in the end.
+    /// Records a receipt, except for retained messages sent on subscribe, which are checked at the end.
     fn receives(&self, key: Key, publish: &Publish) -> Option<usize> {
         (!publish.retain).then(|| self.book.lock().receives(self.number, key, publish))
     }
@@ -126,14 +126,14 @@ impl Client {
         self.send(&[Packet::PubRel(Ack::new(ack.packet_id, ReasonCode::Success))]).await
     }
 
-    /// PUBACK or PUBCOMP.
+    /// Handles PUBACK or PUBCOMP.
     fn end_flight(&mut self, ack: &Ack, qos: QoS) -> Result<()> {
         let mine = |flight: &Flight| {
             let in_turn = qos == QoS::AtLeastOnce || flight.is_received;
             flight.packet_id == ack.packet_id && flight.publish.qos == qos && in_turn
         };
         let mut book = self.book.lock();
-        // The answer to a PUBREL that is sent again may be that the exchange is at its end already.
+        // The response to a resent PUBREL may report that the exchange is already complete.
         let well = !ack.reason.is_error()
             || (qos == QoS::ExactlyOnce && ack.reason == ReasonCode::PacketIdentifierNotFound);
         match self.flights.iter().position(mine).filter(|_| well) {
@@ -144,7 +144,7 @@ impl Client {
     }
 }
 
-/// Whether it says that the client has done something wrong, which no failure of a node excuses.
+/// Whether the reason code blames the client. No node failure excuses such a code.
 fn is_reproach(reason: ReasonCode) -> bool {
     matches!(
         reason,

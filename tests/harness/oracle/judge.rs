@@ -1,8 +1,10 @@
-//! The verdict on a record: QoS 1 at least once, QoS 2 exactly once, QoS 0 at most once, each publisher's messages of
-//! a topic and a QoS in order (MQTT 5.0 sections 4.3 and 4.6), nothing to who is not subscribed.
+//! Checks a record against the delivery guarantees (MQTT 5.0 sections 4.3 and 4.6).
 //!
-//! What a client gets from other nodes is owed to it if it was connected all the while, because they send what it subscribes to
-//! only then. And [`Outage`]s excuse some losses.
+//! QoS 1 is delivered at least once, QoS 2 exactly once and QoS 0 at most once. Each publisher's messages are
+//! ordered per topic and QoS, and only subscribers receive them.
+//!
+//! A message from another node is due only if the client was connected throughout, because nodes forward
+//! messages only for connected clients. [`Outage`]s excuse some losses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,28 +15,28 @@ use super::book::{Book, Key, Moment, Presence, Receipt, Record, Sent, Span};
 use super::faults::{Fault, Outage};
 use super::retained;
 
-/// Of those that a client had since a message was sent.
+/// The maximum number of connections shown, counted from when a message was sent.
 const CONNECTIONS_SHOWN: usize = 5;
 
-/// What a client's subscriptions say about one message.
+/// The expected delivery of one message, given a client's subscriptions.
 struct Claim {
-    /// Some subscription may have matched it; the highest QoS.
+    /// The highest QoS among the subscriptions that may have matched.
     may: Option<QoS>,
-    /// Some subscription has matched it for certain, and the session lives; the highest QoS.
+    /// The highest QoS among the subscriptions that certainly matched and whose session still exists.
     must: Option<QoS>,
     due: Due,
 }
 
-/// Whether a message must come to a client at least once.
+/// Whether a message must be delivered to a client at least once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     No,
-    /// Yes, but for a fault.
+    /// Due, but a fault excuses its loss.
     Excused,
     Yes,
 }
 
-/// Everything that is wrong.
+/// Returns all violations.
 pub(super) fn judge(book: &Book) -> Vec<String> {
     let judge = Judge { book, arrivals: Arrivals::new(book) };
     let mut wrong = book.faults.clone();
@@ -52,7 +54,7 @@ pub(super) fn judge(book: &Book) -> Vec<String> {
             if !receipts.is_empty() {
                 granted(&claim, sent, &receipts, &mut say);
                 let offers = if record.shares { judge.offers(sent) } else { 1 };
-                // After the death of a node nobody may know that a message of QoS 1 was sent before.
+                // After a node is killed, no other node may know that a QoS 1 message was already sent.
                 let offers = if book.is_replicated { record.connections.len() } else { offers };
                 often(record, sent, sent.routed() * offers, &receipts, &mut say);
             }
@@ -74,7 +76,7 @@ pub(super) fn judge(book: &Book) -> Vec<String> {
     wrong
 }
 
-/// Messages that did not come yet.
+/// Counts the messages that are due but have not arrived yet.
 pub(super) fn missing(book: &Book) -> usize {
     judge(book).iter().filter(|line| line.contains(": lost")).count()
 }
@@ -83,7 +85,7 @@ fn name(key: Key, sent: &Sent) -> String {
     format!("message {key} of client {}, {}, QoS {}", sent.by, sent.topic, sent.qos as u8)
 }
 
-/// What became of a message, as one client saw it, in [`Moment`]s.
+/// The timeline of a message as one client saw it, in [`Moment`]s.
 struct Story<'a> {
     record: &'a Record,
     key: Key,
@@ -118,8 +120,8 @@ fn bare(span: &Span) -> revoq_mqtt::TopicFilter {
     span.filter.inner().unwrap_or_else(|| span.filter.clone())
 }
 
-/// For each way between two nodes, by message: when this or a later one had come to a client over there. A link keeps the order, so
-/// by then whatever was sent before has arrived, or never will.
+/// For each pair of nodes and each message, when it or a later message first reached a client on the
+/// destination node. Links preserve order, so by then every earlier message has arrived or never will.
 struct Arrivals(BTreeMap<(usize, usize), Vec<Moment>>);
 
 impl Arrivals {
@@ -171,15 +173,15 @@ impl Judge<'_> {
         }
     }
 
-    /// The way that a message takes to a node.
+    /// The source and destination nodes of a message.
     fn way(&self, sent: &Sent, to: usize) -> (usize, usize) {
         (self.book.records[sent.by].node, to)
     }
 
-    /// When a node had a message at the latest, or would never get it; `None`: that is not known.
+    /// The time by which a message had reached `node` or never would, or `None` if unknown.
     fn arrived(&self, sent: &Sent, node: usize) -> Option<Moment> {
         let way = self.way(sent, node);
-        // A will comes when the log knows that its client is gone.
+        // A will is published only once the log learns that its client is gone.
         let acknowledged = sent.acknowledged.filter(|_| !sent.is_will)?;
         if way.0 == way.1 {
             return sent.acknowledged;
@@ -188,7 +190,7 @@ impl Judge<'_> {
         self.arrivals.0.get(&way)?.get(next).copied().filter(|at| *at < Moment::MAX)
     }
 
-    /// Whether a message that matches a subscription must have got from its publisher's node to that of the client.
+    /// Whether a message that matches a subscription must have reached the client's node.
     fn due(&self, record: &Record, span: &Span, sent: &Sent) -> Due {
         let way = self.way(sent, record.node);
         if way.0 == way.1 {
@@ -211,13 +213,15 @@ impl Judge<'_> {
         }
     }
 
-    /// How often a message for the group may have been offered to a node that is lost.
+    /// How many times a message for the group may have been offered to a node that was then lost.
     fn diversions(&self, sent: &Sent) -> usize {
         self.book.outages.iter().filter(|outage| outage.diverts(sent)).count()
     }
 
-    /// To how many nodes a message for the group may have come: only at QoS 1 to another one when one is lost. Out of the log it comes to
-    /// another member whenever a connection ends before the client has acknowledged it.
+    /// How many nodes may have received a message for the group.
+    ///
+    /// Only a QoS 1 message moves to another node when one is lost. The message log reassigns it to another
+    /// member whenever a connection ends before the client has acknowledged it.
     fn offers(&self, sent: &Sent) -> usize {
         if self.book.is_replicated && sent.qos == QoS::AtLeastOnce {
             return usize::MAX;
@@ -225,7 +229,8 @@ impl Judge<'_> {
         if sent.qos == QoS::AtLeastOnce { 1 + self.diversions(sent) } else { 1 }
     }
 
-    /// First receipts of each publisher, topic and QoS ascend within a session, but those of messages that were routed again.
+    /// Checks that first receipts are in order per session, publisher, topic and QoS, except for messages
+    /// that were routed again.
     fn order(&self, client: usize, record: &Record, wrong: &mut Vec<String>) {
         let mut last: BTreeMap<(u32, usize, &[u8], u8, u8), Key> = BTreeMap::new();
         let mut seen = BTreeSet::new();
@@ -251,13 +256,13 @@ impl Judge<'_> {
         }
     }
 
-    /// Out of the log a message for the group comes to another member when a connection ends: behind later ones.
+    /// When a connection ends, the message log reassigns a message to another group member, after later ones.
     fn may_have_changed_hands(&self, record: &Record, sent: &Sent) -> bool {
         let is_shared = |span: &Span| span.filter.is_shared() && matches(&bare(span), &sent.topic);
         self.book.is_replicated && record.spans.iter().any(is_shared)
     }
 
-    /// By a subscription with QoS 0 comes a copy of its own, from node to node, and not out of the log ([MQTT-3.3.4-2] permits it).
+    /// A QoS 0 subscription gets its own copy over the mesh, bypassing the log ([MQTT-3.3.4-2] permits this).
     fn is_extra(&self, record: &Record, receipt: &Receipt) -> bool {
         let sent = &self.book.sent[receipt.key];
         let is_its = |span: &Span| span.qos == QoS::AtMostOnce && matches(&span.filter, &sent.topic);
@@ -267,13 +272,13 @@ impl Judge<'_> {
             && record.spans.iter().any(is_its)
     }
 
-    /// A will is published when its client is known to be gone, whatever that does since. And what is not in the log goes from node to
-    /// node: from the publisher's next node another way.
+    /// A will is published once the disconnect is detected, regardless of what the client has sent since.
+    /// Messages that bypass the log use the mesh, and take a different path if the publisher changes nodes.
     fn is_without_order(&self, sent: &Sent, receipt: &Receipt) -> bool {
         sent.is_will || (self.book.is_replicated && receipt.qos == QoS::AtMostOnce)
     }
 
-    /// Over one connection a message comes as often as it was published, whatever has failed.
+    /// Checks that one connection receives a message no more often than it was routed, regardless of faults.
     fn once_a_connection(&self, client: usize, record: &Record, wrong: &mut Vec<String>) {
         let connection = |receipt: &Receipt| record.connections.partition_point(|of| of.since <= receipt.at);
         let mut came: BTreeMap<(usize, Key), usize> = BTreeMap::new();
@@ -291,8 +296,8 @@ impl Judge<'_> {
         }
     }
 
-    /// A message that was routed more than once may come the second time only, behind later ones: to another member of a
-    /// shared group, where the subscription did not hold the first time, and with QoS 0, which may be lost at any time.
+    /// A message that was routed more than once may arrive only the second time, after later ones. This can
+    /// happen in a shared group, if the subscription was not active the first time, or at QoS 0.
     fn may_come_late(&self, record: &Record, sent: &Sent, receipt: &Receipt) -> bool {
         let held = |span: &Span| {
             let still = |left| sent.acknowledged.is_some_and(|acknowledged| acknowledged < left);
@@ -330,7 +335,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Some member must be able to get it; and at QoS 2 nobody else may have what was on its way to a node that is lost.
+    /// Some member must be able to receive the message. A QoS 2 message in flight to a lost node must not be
+    /// reassigned, so it is not due.
     fn is_owed_to_group(&self, members: &[&Record], sent: &Sent) -> bool {
         let publisher = self.book.records[sent.by].node;
         let takes_along = |outage: &Outage| {
@@ -341,7 +347,8 @@ impl Judge<'_> {
             && !self.book.outages.iter().any(takes_along)
     }
 
-    /// What was waiting for a node when the others gave it up stands in their metrics.
+    /// Checks that messages queued for a node when the others gave up on it are counted as lost in their
+    /// metrics.
     fn uncounted(&self, excused: &BTreeSet<(usize, Key)>, wrong: &mut Vec<String>) {
         for outage in &self.book.outages {
             let (Fault::Stopped(node), Some(given_up)) = (outage.fault, outage.given_up) else { continue };
@@ -373,7 +380,7 @@ fn granted(claim: &Claim, sent: &Sent, receipts: &[&Receipt], say: &mut impl FnM
     }
 }
 
-/// Without DUP it comes once for each time that the router had it; again only where a connection has ended.
+/// Checks that a message arrives without DUP at most once per routing, and is resent only after a reconnect.
 fn often(record: &Record, sent: &Sent, routed: usize, receipts: &[&Receipt], say: &mut impl FnMut(&str)) {
     let count = |of: &dyn Fn(&Receipt) -> bool| receipts.iter().filter(|receipt| of(receipt)).count();
     let first = count(&|receipt| !receipt.dup);
@@ -401,7 +408,7 @@ mod tests {
     const TWO: QoS = QoS::ExactlyOnce;
     const ONE: QoS = QoS::AtLeastOnce;
 
-    /// One client subscribed to `a/#` at QoS 2 from the beginning; three messages of client 0 to `a/1`, acknowledged.
+    /// One client subscribed to `a/#` at QoS 2 from the start, and three acknowledged messages to `a/1`.
     fn book(qos: QoS) -> Book {
         let mut book = Book { records: vec![Record::default()], ..Book::default() };
         book.connects(0);
@@ -499,7 +506,7 @@ mod tests {
         assert_eq!(missing(&book), 1);
     }
 
-    /// As [`book`], but client 1 publishes, on another node, three more messages.
+    /// Like [`book`], but client 1 publishes three more messages on another node.
     fn two_nodes() -> Book {
         let mut book = book(ONE);
         book.records[0].receipts.extend((0..3).map(|key| Receipt {
@@ -518,8 +525,8 @@ mod tests {
         book
     }
 
-    /// As [`book`], but the log of messages has the sessions, and everything fails from the first message on. The client comes back when
-    /// the last one is sent.
+    /// Like [`book`], but with replicated sessions and continuous faults. The client reconnects after the
+    /// last message is sent.
     fn replicated(qos: QoS, receipts: &[(Key, bool)]) -> Vec<String> {
         let mut book = book(qos);
         book.is_replicated = true;

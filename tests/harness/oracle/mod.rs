@@ -1,11 +1,12 @@
-//! Order, duplicates and loss: random clients whose connections end in every way and whose sessions go on, and a verdict over
-//! everything that they sent and got.
+//! Checks ordering, duplication and loss with randomized clients that disconnect in every way and resume
+//! their sessions.
 //!
-//! Where nodes keep sessions, each client lives on one of them for its whole life, and each has publishers and subscribers. Where the
-//! log of messages keeps them, clients come to any node, and together the nodes must be as good as one that never fails. [`Faults`]
-//! may befall nodes and links meanwhile.
+//! If sessions are stored on nodes, each client stays on one node, and every node has publishers and
+//! subscribers. If they are stored in the message log, clients connect to any node, and the cluster must
+//! behave like a single node that never fails. [`Faults`] can be injected into nodes and links during a run.
 //!
-//! `REVOQ_ORACLE_SEED` plays the plan of a seed again: what each client does, not how threads and sockets race.
+//! `REVOQ_ORACLE_SEED` replays the plan of a seed. It reproduces each client's steps, but not thread or
+//! socket timing.
 
 mod book;
 mod client;
@@ -41,16 +42,17 @@ use judge::{judge, missing};
 use retained::Door;
 
 const LONG: Duration = Duration::from_secs(600);
-/// A round ends within this, on the busiest machine.
+/// Time limit for a round, even under heavy load.
 const ROUND: Duration = Duration::from_secs(150);
 const CLIENTS: usize = 14;
-/// Once everybody listens, something of what waits in sessions comes within this.
+/// Time limit for queued messages to make progress once all clients are reading.
 const DELIVERED_WITHIN: Duration = Duration::from_secs(20);
 const WRONG_SHOWN: usize = 25;
-/// Receive Maximum of clients of the log: with QoS 2 each message waits for it twice, on a busy machine for long.
+/// The lowest Receive Maximum with replicated sessions. Each QoS 2 message waits for the log twice, which is
+/// slow on a busy machine.
 const WINDOW_MIN: u16 = 7;
 
-/// Plays a round; where `REVOQ_LONG` is set, one after the other for ten minutes, each with a seed of its own.
+/// Runs one round or, if `REVOQ_LONG` is set, rounds with consecutive seeds for ten minutes.
 pub async fn rounds(round: impl AsyncFn(u64) -> Result<()>) -> Result<()> {
     let end = Instant::now() + if std::env::var_os("REVOQ_LONG").is_some() { LONG } else { Duration::ZERO };
     for seed in seed()?.. {
@@ -73,12 +75,12 @@ fn seed() -> Result<u64> {
     }
 }
 
-/// For how long clients play.
+/// How long the clients run.
 #[derive(Clone)]
 pub enum Length {
-    /// Each takes so many steps.
+    /// Each client takes this many steps.
     Steps(usize),
-    /// Until this is cancelled.
+    /// Until the token is cancelled.
     Until(CancellationToken),
 }
 
@@ -95,13 +97,15 @@ impl Length {
 pub struct Oracle {
     clients: Vec<Client>,
     book: Arc<Mutex<Book>>,
-    /// Of all nodes, where retained messages are those of the cluster.
+    /// The endpoints of all nodes if retained messages are replicated, and empty otherwise.
     doors: Vec<Door>,
 }
 
 impl Oracle {
-    /// Draws what the clients are and do, and connects them. Brokers serve TCP beside TLS, and take clients without a
-    /// certificate too. `keeping` is the setting `sessions`.
+    /// Generates the clients from `seed` and connects them.
+    ///
+    /// Brokers must serve TCP as well as TLS, and accept clients without a certificate. `keeping` is the
+    /// value of the setting `sessions`.
     pub async fn begin(access: &Access, device: &Device, keeping: Keeping, seed: u64) -> Result<Oracle> {
         let is_replicated = keeping == Keeping::Replicated;
         let mut parts = plan::draw(seed, CLIENTS);
@@ -132,12 +136,12 @@ impl Oracle {
         Ok(Oracle { clients, book, doors })
     }
 
-    /// For whoever makes nodes fail meanwhile.
+    /// Returns a handle for reporting injected faults.
     pub fn faults(&self) -> Faults {
         Faults(Arc::clone(&self.book))
     }
 
-    /// All clients play.
+    /// Runs all clients.
     pub async fn play(&mut self, length: Length) -> Result<()> {
         self.each(move |client| {
             let length = length.clone();
@@ -146,7 +150,7 @@ impl Oracle {
         .await
     }
 
-    /// Gives what waits time to come, and ends all sessions. What happened; an error if anything of it is wrong.
+    /// Waits for queued messages, ends all sessions and returns a summary. Fails on any violation.
     pub async fn finish(mut self) -> Result<Summary> {
         self.each(|client| client.finish().boxed()).await?;
         let (mut least, mut since) = (usize::MAX, Instant::now());
@@ -168,7 +172,7 @@ impl Oracle {
         verdict(&self.book.lock())
     }
 
-    /// All of them at a time.
+    /// Runs `work` on all clients concurrently.
     async fn each<W>(&mut self, work: W) -> Result<()>
     where
         W: for<'a> Fn(&'a mut Client) -> BoxFuture<'a, Result<()>> + Clone + Send + 'static,
@@ -183,7 +187,7 @@ impl Oracle {
     }
 }
 
-/// How a client reaches any of these nodes.
+/// Returns a client's routes to `nodes`.
 fn routes(access: &Access, device: &Device, is_certified: bool, nodes: Range<usize>) -> Result<Vec<Route>> {
     let mut routes = Vec::new();
     for node in nodes {
@@ -196,18 +200,18 @@ fn routes(access: &Access, device: &Device, is_certified: bool, nodes: Range<usi
     Ok(routes)
 }
 
-/// What happened in one round.
+/// Statistics for one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Summary {
     /// Messages that were published.
     pub sent: usize,
-    /// Wills of connections that ended without DISCONNECT, among them.
+    /// How many of those are wills of connections that ended without DISCONNECT.
     pub wills: usize,
     /// Topics with a retained message.
     pub retained: usize,
-    /// Messages that came.
+    /// Messages that were received.
     pub came: usize,
-    /// How many of those were sent again.
+    /// How many of those were retransmissions.
     pub again: usize,
     /// Connections of all clients.
     pub connections: usize,
@@ -237,7 +241,7 @@ fn verdict(book: &Book) -> Result<Summary> {
     let wrong = judge(book);
     let shown = wrong.iter().take(WRONG_SHOWN).cloned().collect::<Vec<_>>().join("\n");
     ensure!(wrong.is_empty(), "{summary}; {} are wrong:\n{shown}", wrong.len());
-    // Without all of this nothing was tried. How many subscribe to what is drawn.
+    // Below these thresholds the round tested too little. They are loose because subscriptions are random.
     let Summary { sent, came, again, connections, .. } = summary;
     ensure!(came > sent / 2 && again > 0 && connections > CLIENTS * 4, "too little happened: {summary}");
     Ok(summary)

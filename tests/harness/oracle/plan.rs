@@ -1,4 +1,4 @@
-//! What each client does, drawn from a seed: whatever happens meanwhile changes nothing about it.
+//! Generates each client's steps from a seed, independently of what happens during the run.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 use revoq_mqtt::{QoS, Version};
 
-/// Topics below that of a client.
+/// The number of topics under each client's prefix.
 pub(super) const TOPICS: u64 = 3;
 const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
@@ -16,24 +16,24 @@ pub(super) struct Draft {
     pub(super) topic: u64,
     pub(super) qos: QoS,
     pub(super) size: usize,
-    /// Where retained messages are those of the cluster.
+    /// Applies only if retained messages are replicated.
     pub(super) retain: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
-    /// In one write.
+    /// Publishes the messages in one write.
     Publish(Vec<Draft>),
-    /// Reads for so long.
+    /// Reads for the given time.
     Listen(Duration),
-    /// Reads nothing for so long.
+    /// Stops reading for the given time.
     Stall(Duration),
-    /// Reads, and acknowledges nothing: exchanges stay half-finished. Then the connection ends.
+    /// Reads without acknowledging, which leaves exchanges incomplete, and then resets the connection.
     Withhold(Duration),
     /// Unsubscribes from a filter, or subscribes to it again.
     Toggle(usize),
     Leave(Leave),
-    /// Connects by the same client id while the connection lives.
+    /// Connects with the same client identifier while the current connection is open.
     TakeOver,
 }
 
@@ -42,20 +42,20 @@ pub(super) enum Step {
 pub(super) enum Leave {
     Close,
     Reset,
-    /// Within a PUBLISH.
+    /// Closes in the middle of a PUBLISH.
     MidPacket(Draft),
     Disconnect,
     /// PUBLISH and DISCONNECT in one write.
     PublishAndDisconnect(Draft),
-    /// With the session: what was owed in it is owed no more.
+    /// Also ends the session, so that its undelivered messages are no longer due.
     EndSession,
 }
 
-/// What one client is and does.
+/// The configuration and steps of one client.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) version: Version,
-    /// Shows a certificate, and comes over TLS only.
+    /// Whether the client presents a certificate, and therefore connects only over TLS.
     pub(super) is_certified: bool,
     pub(super) shares: bool,
     pub(super) filters: Vec<(String, QoS)>,
@@ -63,28 +63,28 @@ pub(super) struct Part {
     pub(super) receive_max: u16,
     pub(super) topic_alias_max: u16,
     pub(super) steps: Steps,
-    /// For the transport of each connection, and the pause before it.
+    /// Seeds the choice of each connection's transport and the delay before it.
     pub(super) seed: u64,
 }
 
-/// The steps of one client, without end.
+/// An endless sequence of steps for one client.
 #[derive(Debug)]
 pub(super) struct Steps {
     draw: Draw,
     publishes: bool,
-    /// Its sessions may end.
+    /// Whether the client may end its sessions.
     ends: bool,
-    /// Filters that it may unsubscribe from.
+    /// The number of filters that the client may unsubscribe from.
     toggles: usize,
 }
 
-/// The parts of all clients. The first half publishes; of the others the last three are the shared group.
+/// Generates all clients. The first half publishes, and the last three form the shared group.
 pub(super) fn draw(seed: u64, clients: usize) -> Vec<Part> {
     (0..clients).map(|client| Draw::new(seed, client).part(client, clients)).collect()
 }
 
 impl Steps {
-    /// The next one.
+    /// Generates the next step.
     pub(super) fn draw(&mut self) -> Step {
         let Steps { draw, publishes, toggles, .. } = self;
         match draw.below(100) {
@@ -142,11 +142,11 @@ impl Draw {
         let shares = client + 3 >= clients;
         let filters = match (publishes, shares) {
             (_, true) => vec![("$share/group/o/+/2".to_owned(), QoS::ExactlyOnce)],
-            // Half of the publishers listen as well.
+            // Half of the publishers also subscribe.
             (true, _) if self.one_in(2) => Vec::new(),
             _ => self.filters(clients as u64 / 2),
         };
-        // Sessions that end are those of two who only listen.
+        // Only two clients end their sessions, and neither publishes.
         let ends = !publishes && !shares && client.is_multiple_of(2);
         let toggles = if shares { 0 } else { filters.len() };
         let version = if client.is_multiple_of(2) { Version::V5 } else { Version::V311 };
@@ -157,7 +157,7 @@ impl Draw {
         Part { version, is_certified, shares, filters, receive_max, topic_alias_max, steps, seed }
     }
 
-    /// One to four, which overlap more often than not.
+    /// Generates one to four filters, which usually overlap.
     fn filters(&mut self, publishers: u64) -> Vec<(String, QoS)> {
         let count = 1 + self.below(4);
         let mut filters: Vec<(String, QoS)> = Vec::new();

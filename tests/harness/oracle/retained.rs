@@ -1,4 +1,5 @@
-//! Retained messages of the cluster: whoever subscribes when all is quiet finds the last one of each topic, on every node.
+//! Checks that, once traffic has stopped, every node gives a new subscriber each topic's last retained
+//! message.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,22 +16,22 @@ use super::book::{Book, Key, Sent};
 use crate::mqtt::{Client, message};
 use crate::{Access, Device};
 
-/// What is retained has come within this.
+/// Time limit for the expected retained messages to arrive.
 const COMES_WITHIN: Duration = Duration::from_secs(10);
-/// What is too much would have come by then.
+/// How long to wait for unexpected extra messages.
 const QUIET: Duration = Duration::from_millis(200);
 /// Matches whatever the clients publish.
 const EVERYTHING: &str = "o/#";
 
-/// Where a new subscriber comes in.
+/// An endpoint for a new subscriber.
 pub(super) type Door = (SocketAddr, Arc<ClientConfig>);
 
-/// One of each node.
+/// Returns one endpoint per node.
 pub(super) fn doors(access: &Access, device: &Device) -> Result<Vec<Door>> {
     (0..access.brokers()).map(|node| Ok((access.broker(node), access.tls(Some(&device.leaf))?))).collect()
 }
 
-/// Writes down what new subscribers find on each node, and removes it for the next round.
+/// Records the retained messages that each node delivers, and deletes them for the next round.
 pub(super) async fn look(doors: &[Door], book: &Mutex<Book>) -> Result<()> {
     let expected = last(&book.lock()).values().filter(|of_topic| of_topic.is_owed()).count();
     for (node, (address, config)) in doors.iter().enumerate() {
@@ -81,7 +82,7 @@ async fn remove(client: &mut Client, topic: &Topic) -> Result<()> {
                 ensure!(!ack.reason.is_error(), "{ack:?}");
                 return Ok(());
             }
-            // Its own.
+            // The echo of the client's own message.
             Packet::Publish(_) => {}
             other => anyhow::bail!("PUBACK expected, not {other:?}"),
         }
@@ -93,16 +94,16 @@ async fn remove(client: &mut Client, topic: &Topic) -> Result<()> {
 struct OfTopic<'a>(Vec<(Key, &'a Sent)>);
 
 impl OfTopic<'_> {
-    /// One was acknowledged: there must be a retained message.
+    /// Whether any message was acknowledged, so that the topic must have a retained message.
     fn is_owed(&self) -> bool {
         self.0.iter().any(|(_, sent)| sent.acknowledged.is_some())
     }
 
-    /// A message that was acknowledged, and that the broker had for certain after it had `key` for the last time.
+    /// Finds an acknowledged message that the broker certainly received after the last transmission of `key`.
     fn later(&self, key: Key) -> Option<Key> {
         let (_, found) = self.0.iter().find(|(other, _)| *other == key)?;
         let is_later = |sent: &Sent| {
-            // One of QoS 2 that is sent again may have been taken the first time.
+            // A resent QoS 2 message may have been accepted the first time.
             let since = if sent.routed() > 1 { sent.last } else { sent.first };
             sent.acknowledged.is_some() && since > found.last
         };
@@ -118,7 +119,7 @@ fn last(book: &Book) -> BTreeMap<&Topic, OfTopic<'_>> {
     topics
 }
 
-/// What is wrong with what new subscribers found.
+/// Returns the violations among the retained messages that new subscribers received.
 pub(super) fn judge(book: &Book) -> Vec<String> {
     let topics = last(book);
     let mut wrong = Vec::new();

@@ -1,8 +1,9 @@
-//! Histories that are broken in one way each, and the same unbroken.
+//! Histories with one defect each, and their valid counterparts.
 
 use super::*;
 
-/// The log of credential 0: issued at 1, then these at 10, 20, …, with the number of the operation.
+/// Builds the log of credential 0: issued at revision 1, then `changes` at 10, 20, …, each with its operation
+/// number.
 fn log(changes: &[(Event, usize)]) -> Vec<Entry> {
     let mut register = Register::Inactive;
     let issued = Entry {
@@ -37,7 +38,7 @@ const SUSPEND: Event = Event::Changed(Change::Suspend);
 const REACTIVATE: Event = Event::Changed(Change::Reactivate);
 const REVOKE: Event = Event::Changed(Change::Revoke);
 
-/// The rules that it breaks, in their order.
+/// Returns the violated rules, sorted.
 fn broken(history: &History, log: &[Entry]) -> Vec<Rule> {
     let mut rules: Vec<Rule> = check(history, log).iter().map(|violation| violation.rule).collect();
     rules.sort_unstable();
@@ -60,7 +61,7 @@ fn a_lost_change_is_found() {
     let records = pair();
     passes(&history(records.clone()), &log(&[(SUSPEND, 0), (REACTIVATE, 1)]));
     assert_eq!(broken(&history(records), &log(&[(SUSPEND, 0)])), [Rule::Effect]);
-    // By the answers alone: a change that was acknowledged is allowed a second time.
+    // Detectable from the responses alone: an acknowledged change is accepted a second time.
     let twice =
         vec![change(0, Change::Suspend, (1, 2), done(10)), change(1, Change::Suspend, (3, 4), done(20))];
     assert_eq!(linearizable(&history(twice)).len(), 1);
@@ -133,7 +134,7 @@ fn a_log_that_does_not_replay_is_found() {
 
 #[test]
 fn revisions_against_real_time_are_found() {
-    // Of two credentials, so that no register is at odds.
+    // Use two credentials, so that each register stays consistent.
     let mut records = pair();
     records[1] = change(1, Change::Suspend, (3, 4), done(5));
     records[1].credential = 1;
@@ -146,10 +147,10 @@ fn revisions_against_real_time_are_found() {
         log[1],
     ];
     assert_eq!(broken(&history(records.clone()), &log), [Rule::Order]);
-    // Overlapping, it may be.
+    // The order is valid if the operations overlap.
     records[1].invoked = Time(1_500);
     passes(&history(records.clone()), &log);
-    // Of an unknown one, the log tells.
+    // The log supplies the revision of a change with an unknown outcome.
     records[1] =
         Record { invoked: Time(3_000), responded: Time::NEVER, outcome: Outcome::Unknown, ..records[1] };
     assert_eq!(broken(&history(records), &log), [Rule::Order]);
@@ -166,11 +167,11 @@ fn a_stale_read_is_found() {
     let suspended = |changed, at| Outcome::Seen { state: State::Suspended, changed, at };
     passes(&with((3, 5), suspended(10, 12)), &log);
     passes(&with((5, 6), Outcome::Seen { state: State::Inactive, changed: 20, at: 25 }), &log);
-    // By the answers alone, then by the revisions.
+    // Detected from the responses alone, then from the revisions.
     assert_eq!(linearizable(&with((5, 6), seen(State::Suspended))).len(), 1);
     assert_eq!(broken(&with((5, 6), suspended(10, 0)), &log), [Rule::Linearizable, Rule::Read]);
     assert_eq!(broken(&with((5, 6), suspended(10, 15)), &log), [Rule::Linearizable, Rule::Read]);
-    // Its value is right, and its revision is old.
+    // The value is correct, but the revision is stale.
     let old = Outcome::Seen { state: State::Inactive, changed: 1, at: 9 };
     assert_eq!(broken(&with((5, 6), old), &log), [Rule::Read]);
 }
@@ -194,7 +195,7 @@ fn a_change_below_what_a_read_has_seen_is_found() {
     records.push(change(0, Change::Suspend, (3, 4), done(10)));
     let log = log(&[(SUSPEND, 1)]);
     assert_eq!(broken(&history(records.clone()), &log), [Rule::Order, Rule::Read]);
-    // What it has seen is that very change, before it was asked for.
+    // The read observes the change itself before it was requested.
     records[0].outcome = Outcome::Seen { state: State::Suspended, changed: 10, at: 10 };
     assert_eq!(broken(&history(records), &log), [Rule::Linearizable, Rule::Order]);
 }
@@ -222,7 +223,7 @@ fn a_refusal_tells_the_state() {
     let suspended = change(0, Change::Suspend, (1, 2), done(10));
     assert_eq!(linearizable(&history(vec![refused(State::Inactive)])), []);
     assert_eq!(linearizable(&history(vec![suspended, refused(State::Inactive)])).len(), 1);
-    // Nothing suspended is refused its reactivation.
+    // Reactivating a suspended credential is never refused.
     assert_eq!(linearizable(&history(vec![suspended, refused(State::Suspended)])).len(), 1);
 }
 
@@ -232,7 +233,7 @@ fn first_use_comes_only_after_a_connect() {
     let read = record(1, Action::Read, (3, 4), seen(State::Active));
     assert_eq!(linearizable(&history(vec![connect, read])), []);
     assert_eq!(linearizable(&history(vec![read])).len(), 1);
-    // Reported after the suspension, it shows after the reactivation.
+    // A first use reported after the suspension becomes visible after the reactivation.
     let suspended = [
         change(0, Change::Suspend, (3, 4), done(10)),
         change(0, Change::Reactivate, (5, 6), done(20)),
@@ -244,7 +245,7 @@ fn first_use_comes_only_after_a_connect() {
     assert_eq!(used[3].after, State::Active);
 }
 
-/// Suspended, and its fence complete from 5 on; reactivated and asked for at 20.
+/// A suspension whose fence completes at time 5, and a reactivation requested at time 20.
 fn fenced() -> (Vec<Record>, Vec<Entry>) {
     let records = vec![
         change(0, Change::Suspend, (1, 2), done(10)),
@@ -268,9 +269,9 @@ fn service_after_a_completed_fence_is_found() {
         assert_eq!(judged((6, 7), Outcome::Served), [Rule::Serve], "{action:?}");
         assert_eq!(judged((6, 19), Outcome::Served), [Rule::Serve], "{action:?}");
         assert_eq!(judged((6, 7), Outcome::Denied), [], "{action:?}");
-        // Asked for before the fence was complete.
+        // Invoked before the fence was complete.
         assert_eq!(judged((4, 19), Outcome::Served), [], "{action:?}");
-        // Answered after the reactivation was asked for.
+        // Completed after the reactivation was requested.
         assert_eq!(judged((6, 21), Outcome::Served), [], "{action:?}");
         assert_eq!(judged((30, 31), Outcome::Served), [], "{action:?}");
     }
@@ -307,7 +308,7 @@ fn a_fence_that_does_not_promise_is_not_held_to_it() {
 #[test]
 fn a_later_fence_covers_what_was_denied_before() {
     let (mut records, log) = fenced();
-    // Another credential's change was fenced; this one had been suspended before it.
+    // The fence is for another credential's change, which follows this credential's suspension.
     records[1] = Record { credential: 1, action: Action::Fence { revision: 15 }, ..records[1] };
     records.push(record(3, Action::Connect { broker: 1 }, (6, 7), Outcome::Served));
     assert_eq!(broken(&history(records), &log), [Rule::Serve]);

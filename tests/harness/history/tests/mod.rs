@@ -1,4 +1,4 @@
-//! What the check must find, and what it must let pass.
+//! Tests that the checker rejects invalid histories and accepts valid ones.
 
 mod broken;
 mod oracle;
@@ -9,13 +9,13 @@ use proptest::prelude::ProptestConfig;
 
 use super::*;
 
-/// As many cases of a property as are asked for, but no fewer and no more than these.
+/// Clamps the configured number of property test cases to `least..=most`.
 fn cases(least: u32, most: u32) -> ProptestConfig {
     let asked = ProptestConfig::default();
     ProptestConfig { cases: asked.cases.clamp(least, most), ..asked }
 }
 
-/// A record by its parts, times in microseconds; no response is unknown.
+/// Builds a record. Times are in microseconds, and a response time of `None` means unknown.
 fn record(
     process: u32,
     action: Action,

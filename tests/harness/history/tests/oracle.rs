@@ -1,4 +1,4 @@
-//! The search against a naive one: every order of every subset of the unknown changes.
+//! Compares the search with a naive one that tries every order of every subset of the unknown changes.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -6,7 +6,7 @@ use proptest::strategy::ValueTree as _;
 
 use super::*;
 
-/// Does an order explain the answers? Tries all of them.
+/// Whether any order explains the responses, by exhaustive search.
 fn naive(records: &[Record], taken: &mut Vec<bool>, register: Register) -> bool {
     let open: Vec<usize> = (0..records.len()).filter(|n| !taken[*n]).collect();
     let must = |n: &&usize| records[**n].outcome != Outcome::Unknown;
@@ -15,7 +15,7 @@ fn naive(records: &[Record], taken: &mut Vec<bool>, register: Register) -> bool 
     };
     for n in open {
         let record = &records[n];
-        // Nothing is left behind that was answered before this was asked.
+        // An operation cannot be ordered ahead of one that completed before it was invoked.
         if first_answer < record.invoked {
             continue;
         }
@@ -51,7 +51,7 @@ fn records() -> impl Strategy<Value = Vec<Record>> {
                 0..=2 => change(0, kind, times, done(1)),
                 3 => change(0, kind, times, Outcome::Refused { state }),
                 4 => record(0, Action::Change(kind), (invoked, None), Outcome::Unknown),
-                // A use that is reported in the end or never, as the search takes it.
+                // The search assumes that a first use is reported at any later time, or never.
                 5 => record(0, Action::Connect { broker: 0 }, (invoked, None), Outcome::Unknown),
                 _ => record(0, Action::Read, times, seen(state)),
             }
@@ -69,7 +69,7 @@ proptest! {
     }
 }
 
-/// Both verdicts come up often enough to mean something.
+/// Both verdicts must be frequent enough for the comparison to be meaningful.
 #[test]
 fn random_records_are_of_both_kinds() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();

@@ -1,4 +1,4 @@
-//! Simulated histories that are right pass; with one thing broken in them they don't.
+//! Valid simulated histories pass the check, and fail it once a defect is injected.
 
 use proptest::prelude::*;
 use rand::SeedableRng as _;
@@ -9,7 +9,7 @@ use super::*;
 
 const OPERATIONS: usize = 400;
 
-/// One thing to break. Each picks at random among what it matters for; `None` where the run has none of that.
+/// Injects one defect at a random applicable place. Returns `None` if the run has no such place.
 type Break = fn(&mut Run, &mut SmallRng) -> Option<Rule>;
 
 const BREAKS: [(&str, Break); 13] = [
@@ -50,7 +50,7 @@ proptest! {
     }
 }
 
-/// Most runs have something to break of each kind, or the property above says little.
+/// Each defect must be injectable in many runs, or the property above proves little.
 #[test]
 fn each_kind_is_broken_in_many_runs() {
     for (name, break_it) in BREAKS {
@@ -63,7 +63,7 @@ fn each_kind_is_broken_in_many_runs() {
     }
 }
 
-/// A run holds what the properties are about.
+/// Runs must contain the outcomes that the properties cover.
 #[test]
 fn runs_are_varied() {
     let history = History {
@@ -77,7 +77,7 @@ fn runs_are_varied() {
     assert!(changes.refused > 100 && changes.not_done > 10 && connects.refused > 100, "{operations}");
 }
 
-/// One of the records that the rule picks.
+/// Picks a random record that satisfies `like`.
 fn pick(run: &Run, random: &mut SmallRng, like: impl Fn(usize, &Record) -> bool) -> Option<usize> {
     let all = run.history.records.iter().enumerate().filter(|(number, record)| like(*number, record));
     let all: Vec<usize> = all.map(|(number, _)| number).collect();
@@ -96,7 +96,7 @@ fn entry(run: &Run, number: usize) -> Option<usize> {
     run.log.iter().position(|entry| entry.operation == Some(number))
 }
 
-/// The revision and state of a credential at a revision.
+/// The credential's latest log entry at a revision.
 fn at(run: &Run, credential: u32, revision: u64) -> Option<Entry> {
     run.log.iter().rfind(|entry| entry.credential == credential && entry.revision <= revision).copied()
 }
@@ -165,7 +165,7 @@ fn misread(run: &mut Run, random: &mut SmallRng) -> Option<Rule> {
     Some(Rule::Read)
 }
 
-/// As it was just before a change that had been acknowledged when the read was asked for.
+/// Makes a read return the state from just before a change that was acknowledged before the read began.
 fn read_stale(run: &mut Run, random: &mut SmallRng) -> Option<Rule> {
     let acknowledged = |read: &Record, record: &Record| {
         is_done(record) && record.credential == read.credential && record.precedes(read)
@@ -191,7 +191,7 @@ fn forge(run: &mut Run, random: &mut SmallRng) -> Option<Rule> {
     Some(Rule::Log)
 }
 
-/// A state that no change that was asked for could have made; known from the answers alone.
+/// Makes a read return a state that no requested change could produce. The responses alone reveal this.
 fn read_impossible(run: &mut Run, random: &mut SmallRng) -> Option<Rule> {
     let asked = |read: &Record, change: Change| {
         run.history.records.iter().any(|record| {
@@ -207,7 +207,7 @@ fn read_impossible(run: &mut Run, random: &mut SmallRng) -> Option<Rule> {
     Some(Rule::Linearizable)
 }
 
-/// The credential of that record is denied from the revision on, as long as the record lasts.
+/// Whether the record's credential is denied from `revision` until the operation completes.
 fn stays_denied(run: &Run, record: &Record, revision: u64) -> bool {
     let denied = at(run, record.credential, revision).is_some_and(|entry| entry.after.is_denied());
     denied

@@ -1,5 +1,4 @@
-//! A register, brokers and fences that are right, in simulated time, and what processes see of them: histories that
-//! must pass.
+//! Simulates a correct register, brokers and fences, to produce histories that must pass the check.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -14,7 +13,7 @@ const PROCESSES: u32 = 8;
 const LEASE: u64 = 400;
 const GRACE: u64 = 200;
 
-/// A run, and how it came about.
+/// The history and log of a simulated run.
 #[derive(Clone)]
 pub(super) struct Run {
     pub(super) history: History,
@@ -50,13 +49,13 @@ struct World {
     head: u64,
     brokers: [Broker; BROKERS as usize],
     run: Run,
-    /// What each operation will be answered; absent where the answer gets lost.
+    /// The planned response to each operation, or `None` if it is lost.
     answers: Vec<Option<Outcome>>,
-    /// Whether answers get lost.
+    /// Whether requests and responses can be lost.
     lossy: bool,
 }
 
-/// Runs until so many operations were asked. Without loss, each has its answer.
+/// Runs until `operations` operations have been invoked. Unless `lossy`, each gets a response.
 pub(super) fn run(seed: u64, operations: usize, lossy: bool) -> Run {
     let mut random = SmallRng::seed_from_u64(seed);
     let credentials = random.random_range(1..5);
@@ -119,7 +118,7 @@ impl World {
     }
 
     fn enter(&mut self, credential: u32, event: Event, before: Option<Register>, operation: Option<usize>) {
-        // Other things are in the log as well.
+        // The log also contains unrelated entries.
         self.head += self.random.random_range(1..4);
         let entry = Entry {
             revision: self.head,
@@ -155,7 +154,7 @@ impl World {
             return self.plan(0..20, Happens::Effect(number));
         }
         self.answers.push(None);
-        // What is lost on its way back may still take effect, much later; what is lost on its way there never does.
+        // If the response is lost, the operation may still take effect much later. A lost request never does.
         if self.random.random_bool(0.7) {
             let latest = if self.random.random_bool(0.5) { 500 } else { 20 };
             self.plan(0..latest, Happens::Effect(number));
