@@ -9,8 +9,9 @@ use tokio::time::sleep;
 /// What a start leaves behind is over by then.
 const SETTLES_WITHIN: Duration = Duration::from_secs(3);
 const WATCHED: Duration = Duration::from_secs(10);
-/// A replica goes to sleep 10 times a second, a node 11 times. With heartbeats to nobody it was 82.
-const SLEEPS_A_SECOND_MAX: u64 = 30;
+/// A replica with both Raft groups goes to sleep 30 to 35 times a second. Heartbeats to nobody would add about 70
+/// per group.
+const SLEEPS_A_SECOND_MAX: u64 = 60;
 
 #[tokio::test]
 async fn a_replica_that_is_alone_and_an_idle_node_sleep() -> Result<()> {

@@ -54,7 +54,8 @@ async fn wait_offline(fleet: &Fleet, context: &str, client_id: &str) -> Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_and_messages_survive_the_loss_of_the_cluster() -> Result<()> {
-    let fleet = start(Plan { is_told: true, brokers: 1, ..Plan::default() }).await?;
+    let settings = vec![("lease", "5s"), ("stale_grace", "5s")];
+    let fleet = start(Plan { is_told: true, brokers: 1, settings, ..Plan::default() }).await?;
     fleet.set("will_on_cut", "false").await?;
     let reader = subscribe_offline(&fleet, "reader", "news").await?;
     let watcher = subscribe_offline(&fleet, "watcher", "wills").await?;

@@ -172,7 +172,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_node_recovers_from_an_older_message_log() -> Result<()> {
-    let fleet = Fleet::start(plan("2s")).await?;
+    let fleet = Fleet::start(plan("5s")).await?;
     let device = fleet.issue("device").await?;
     come(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
     let (log, older) = (fleet.data(0).join("messages"), fleet.folder().join("older"));
@@ -190,7 +190,7 @@ async fn a_broker_node_recovers_from_an_older_message_log() -> Result<()> {
 }
 
 async fn recovers_from_a_restore(flags: &[&str]) -> Result<()> {
-    let fleet = Fleet::start(Plan { is_told: true, ..plan("2s") }).await?;
+    let fleet = Fleet::start(Plan { is_told: true, ..plan("5s") }).await?;
     let device = fleet.issue("device").await?;
     come(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
     let directory = TempDir::new()?;

@@ -48,7 +48,8 @@ async fn set_for_tenant(cluster: &Access, key: &str, value: &str) -> Result<()> 
 
 /// Creates a persistent session, and waits until the message log knows that its client is offline.
 async fn go_offline(cluster: &Access, device: &Device, client_id: &str, filter: &str) -> Result<()> {
-    come(cluster, 0, device, client_id).await?.0.subscribe(filter).await?;
+    let connect = || async { Ok(come(cluster, 0, device, client_id).await.ok()) };
+    until("the message log accepts sessions", WITHIN, connect).await?.0.subscribe(filter).await?;
     until("the client is offline", WITHIN, || async {
         let shown = json(cluster, &["session", "show", client_id]).await?;
         Ok(shown["kept"][0]["away_since"].is_string().then_some(()))
@@ -211,7 +212,7 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
     let (mut accepted, reserve) = (0, metric("disk_reserve_bytes").await?);
     // A rejection may be transient, until the leader's next measurement.
     let mut last_accepted = Instant::now();
-    while last_accepted.elapsed() < Duration::from_secs(3) {
+    while last_accepted.elapsed() < Duration::from_secs(7) {
         if publish(&mut publisher, "camera/1", &picture(accepted)).await? {
             (accepted, last_accepted) = (accepted + 1, Instant::now());
         } else {

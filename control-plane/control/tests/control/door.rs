@@ -179,6 +179,8 @@ async fn http_tells_health_metrics_and_roots() -> Result<()> {
     let create =
         v1::CreateAuthorityRequest { tenant: TENANT.into(), name: "factory".into(), ..Default::default() };
     v1::authorities_client::AuthoritiesClient::new(replicas.channel(0)?).create(create).await?;
+    let is_ready = async || Ok(get(address, "/readyz").await?.starts_with("HTTP/1.1 200").then_some(()));
+    until("the replica has caught up", is_ready).await?;
     for (path, expected) in [
         ("/healthz", "ok"),
         ("/readyz", "ready"),

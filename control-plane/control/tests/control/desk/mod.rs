@@ -57,7 +57,7 @@ async fn a_message_reaches_who_subscribed_and_waits_until_it_is_finished() -> Re
     let tls = replicas.join_broker("b1").await?;
     let channel = replicas.channel_as(0, &tls)?;
     let absent = MessagesClient::new(channel.clone()).pages(v1::PagesRequest::default()).await;
-    refused(absent, Code::Unavailable, &["group of messages"])?;
+    refused(absent, Code::Unavailable, &["message log"])?;
     found(&replicas).await?;
     let administrator = MessagesClient::new(replicas.channel(0)?).serve(tokio_stream::empty()).await;
     refused(administrator, Code::PermissionDenied, &["Messages.Serve", "a broker node"])?;
