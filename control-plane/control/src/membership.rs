@@ -124,7 +124,7 @@ async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) ->
         .collect();
     // Two voters tolerate no failure, so a single voter gets two others at once, unless the cluster already
     // depends on two.
-    let depends_on_two = plane.data.is_gathering() || voters(&plane.group.status().members) >= 2;
+    let depends_on_two = plane.data.is_gathering() || voters(&plane.group.status().members) == 2;
     let together = if is_alone && seats > 2 && !depends_on_two { 2 } else { 1 };
     if waiting.len() < together {
         return Ok(waiting.is_empty() && unwanted.is_empty());

@@ -358,6 +358,8 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     let table = dry_runs(&Aim { tenant: ACME, ..world.aim_at_acme() });
     let mut dry = served(Some("dry_run"))?;
     dry.insert("Settings.Rehearse".to_owned());
+    // A healthy cluster refuses it. `chaos::replacement` covers its dry run.
+    dry.remove("Cluster.RecoverMessages");
     check_coverage(&table, &dry)?;
     let before = world.whole_state().await?;
     for Case { name, request, .. } in table {

@@ -181,7 +181,8 @@ impl QuotaSettings {
                 self.overflow = text.map(parse).transpose()?;
             }
             Field::Bytes(field) => {
-                let remedy = "give a size of at least 1KiB, such as 500MiB or 10GB, or auto";
+                let remedy = "give auto, or a size from 1KiB to below 2^64 bytes: a whole number with one of the units \
+                              kB, MB, GB, TB, KiB, MiB, GiB and TiB, such as 1500MB";
                 let parse = |text| size(text).ok_or_else(|| invalid(remedy));
                 *field(self) = text.filter(|text| *text != "auto").map(parse).transpose()?;
             }
@@ -229,8 +230,11 @@ fn count(text: &str) -> Option<u64> {
 
 /// `apply` calls this, so the accepted syntax can only change with a feature.
 fn size(text: &str) -> Option<u64> {
-    let with_unit = UNITS.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, *factor)));
-    let (number, factor) = with_unit.unwrap_or((text, 1));
+    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let factor = match &text[number.len()..] {
+        "" | "B" => 1,
+        unit => UNITS.iter().find(|(known, _)| known.eq_ignore_ascii_case(unit))?.1,
+    };
     number.trim_end().parse::<u64>().ok()?.checked_mul(factor).filter(|bytes| *bytes >= 1024)
 }
 

@@ -190,6 +190,9 @@ fn quota_values() {
     for (key, value, shown) in [
         ("quota_queue_bytes", "10GB", Some("10GB")),
         ("quota_queue_bytes", "2048 MiB", Some("2GiB")),
+        ("quota_queue_bytes", "1gib", Some("1GiB")),
+        ("quota_queue_bytes", "1.5GB", None),
+        ("quota_queue_bytes", "10G", None),
         ("quota_queue_bytes", "auto", Some("auto")),
         ("quota_queue_bytes", "10", None),
         ("quota_queue_bytes", "99999999999TiB", None),

@@ -170,7 +170,7 @@ fn compare(
     let size = row.bytes();
     let is_transient =
         is_consumed && size <= LOW_DISK_QUEUE_BYTES && transaction.fits_on_disk(cost, LOW_DISK_OVERDRAFT);
-    if cost > quota.threshold() || (is_disk_low && !is_transient) {
+    if cost > quota.queue_bytes || (is_disk_low && !is_transient) {
         return Ok(Verdict::Reject);
     }
     let is_too_large = is_over_quota && size + cost > quota.allowance(usage, is_consumed);

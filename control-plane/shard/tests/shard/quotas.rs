@@ -123,6 +123,17 @@ fn a_larger_queue_that_is_being_consumed_is_spared_until_it_stalls() {
 }
 
 #[test]
+fn a_message_just_above_the_quota_is_rejected_and_evicts_nothing() {
+    let mut rig = Rig::with_quota(Overflow::DropOldest, 64);
+    let offline = rig.offline("offline", "a");
+    rig.fill("a", 10);
+    let size = usize::try_from(64 * unit()).expect("it is small");
+    assert_eq!(rig.publish("a", &"x".repeat(size)), Outcome::Full);
+    rig.evict();
+    assert_eq!(rig.consume(offline), 10);
+}
+
+#[test]
 fn a_slow_consumer_cannot_displace_small_offline_queues() {
     let mut rig = Rig::with_quota(Overflow::DropOldest, 64);
     let (slow, offline) = (rig.online("slow", "a"), rig.offline("offline", "b"));
