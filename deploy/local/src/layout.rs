@@ -3,6 +3,8 @@
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -118,7 +120,7 @@ impl Layout {
 
 /// The range of free ports to choose from, below Linux's default ephemeral range.
 const FREE: std::ops::Range<u16> = 12_000..32_000;
-/// The number of consecutive ports per layout, so that concurrently created layouts rarely collide.
+/// The number of consecutive ports per layout.
 const BLOCK: u16 = 40;
 
 /// Allocates addresses.
@@ -129,10 +131,11 @@ struct Draw {
 
 impl Draw {
     fn new(ports: Ports) -> Draw {
-        // Any starting block works, as long as concurrent processes tend to choose different ones.
         let random = RandomState::new().hash_one(std::process::id());
         let blocks = (FREE.end - FREE.start) / BLOCK;
-        let block = u16::try_from(random % u64::from(blocks)).expect("there are fewer blocks than ports");
+        let first = u16::try_from(random % u64::from(blocks)).expect("there are fewer blocks than ports");
+        let mut candidates = (first..blocks).chain(0..first).filter(|_| ports == Ports::Free);
+        let block = candidates.find(|block| reserve(*block)).unwrap_or(first);
         Draw { ports, next: FREE.start + block * BLOCK }
     }
 
@@ -156,9 +159,24 @@ impl Draw {
     }
 }
 
+/// Reserves a block of ports until this process exits. Returns `false` if another layout has it.
+///
+/// Ports are bound some time after they are chosen, and are free while their node restarts, so probing alone
+/// could give two clusters the same port.
+fn reserve(block: u16) -> bool {
+    let name = UnixAddr::from_abstract_name(format!("revoq-local-ports-{block}"));
+    name.and_then(|name| UnixDatagram::bind_addr(&name)).map(std::mem::forget).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn layouts_never_share_a_block() {
+        let blocks: std::collections::BTreeSet<_> = (0..100).map(|_| Draw::new(Ports::Free).next).collect();
+        assert_eq!(blocks.len(), 100);
+    }
 
     #[test]
     fn a_kept_layout_is_found_again_and_grows_brokers_only() -> Result<()> {

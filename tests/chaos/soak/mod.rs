@@ -125,7 +125,8 @@ async fn operate(fleet: &Fleet, scale: &Scale, camera: &Feed) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_lost_and_replicas_stay_small_while_they_are_replaced_under_load() -> Result<()> {
     // The short run shares the machine with other tests, which must not cause elections.
-    let patient = [("REVOQ_CONTROL_TIMINGS_ELECTION_MIN", "1500ms"), ("REVOQ_CONTROL_TIMINGS_ELECTION_MAX", "3s")];
+    let patient =
+        [("REVOQ_CONTROL_TIMINGS_ELECTION_MIN", "1500ms"), ("REVOQ_CONTROL_TIMINGS_ELECTION_MAX", "3s")];
     let plan = Plan {
         replica_environment: if long() { Vec::new() } else { patient.into() },
         replicas: REPLICAS,
