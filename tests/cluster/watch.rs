@@ -96,7 +96,8 @@ async fn events_are_shown_in_order_and_once_across_a_restart_of_their_replica() 
 async fn from_now_on_misses_nothing_when_its_replica_goes_away_before_the_first_event() -> Result<()> {
     let mut lab = Lab::start(3, 0).await?;
     let device = lab.issue("pump").await?;
-    let mut talker = watch(&lab, &["--count", "2"])?;
+    // No count, because a new leader may rotate the ticket keys, which is an event too.
+    let mut talker = watch(&lab, &[])?;
     // It says nothing: that it watches is seen in what its replica counts.
     let calls = format!("http://{}/metrics", lab.cluster.layout().replicas[0].http);
     revoq_tests::until("it watches", WITHIN, || async {
@@ -109,7 +110,9 @@ async fn from_now_on_misses_nothing_when_its_replica_goes_away_before_the_first_
     for revision in missed {
         hear(&mut talker, revision).await?;
     }
-    ensure!(talker.end(WITHIN).await? == 0);
+    let mut counted = watch(&lab, &["--after", &(missed[0] - 1).to_string(), "--count", "1"])?;
+    hear(&mut counted, missed[0]).await?;
+    ensure!(counted.end(WITHIN).await? == 0);
     lab.cluster.shutdown().await;
     Ok(())
 }
