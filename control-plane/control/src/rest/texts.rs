@@ -1,4 +1,4 @@
-//! String types whose patterns appear in the OpenAPI document. The services validate them.
+//! String types whose patterns appear in the `OpenAPI` document. The services validate them.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
