@@ -40,7 +40,27 @@ impl Lab {
         let lab = Lab::open(folder, replicas, brokers).await?;
         lab.create_authority(AUTHORITY).await?;
         lab.set_sessions().await?;
+        lab.wait_for_voters(replicas).await?;
         Ok(lab)
+    }
+
+    /// Waits until every replica votes in the message log, so that a test can stop any one of them.
+    async fn wait_for_voters(&self, replicas: usize) -> Result<()> {
+        let may_be_absent = std::env::var("REVOQ_SESSIONS").is_ok_and(|sessions| sessions == "node");
+        for n in (0..replicas).filter(|_| replicas > 1) {
+            crate::until(
+                "every replica votes in the message log",
+                std::time::Duration::from_secs(60),
+                || async {
+                    let log = self.cluster.replica(n)?.messages();
+                    let voters =
+                        log.map(|log| log.status().members.iter().filter(|member| member.voter).count());
+                    Ok(voters.map_or(may_be_absent, |voters| voters == replicas).then_some(()))
+                },
+            )
+            .await?;
+        }
+        Ok(())
     }
 
     /// Starts the cluster stored in the subdirectory `data` of `folder`, or a new one.
