@@ -1,5 +1,5 @@
-//! Brokers that join anew: each start without a certificate of its own is a new node. Stands for `identity` of
-//! broker-node/broker.
+//! Models the broker's `identity` module: a process that starts without a stored certificate joins as a new
+//! node.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -47,7 +47,7 @@ pub(crate) struct RuntimeDirectory {
     own: Vec<PathBuf>,
 }
 
-/// What the file of another process shows.
+/// The result of examining another process's proof file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
     /// The file is locked, so the process may be running.

@@ -3,7 +3,7 @@ use crate::config::{Config, Fault, Small};
 use crate::tracker::{Proof, RenewalId, Tracker};
 use crate::world::{REPLICAS, Renewal, World};
 
-/// What a new node knows about an older one.
+/// A new node's evidence about an older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// Both have the same name.
