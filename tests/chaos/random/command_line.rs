@@ -52,6 +52,8 @@ fn told(done: &Done) -> (Outcome, Outcome) {
     let json: Value = serde_json::from_str(&done.out).unwrap_or_default();
     match (done.code, json["revision"].as_u64()) {
         (0, Some(revision)) => (Outcome::Done { revision }, complete(&json["fence"]["nodes"])),
+        // With `--wait`, a repeated change waits for the current revision, and that wait can time out too.
+        (7, Some(_)) if json["unchanged"] == 1 => (Outcome::NotDone, Outcome::NotDone),
         (7, Some(revision)) => (Outcome::Done { revision }, Outcome::Incomplete),
         (4, _) => {
             let refused = refused_as(&done.err).map(|state| Outcome::Refused { state });
@@ -68,4 +70,14 @@ fn complete(nodes: &Value) -> Outcome {
     let fenced =
         fenced.filter_map(|node| broker(node["name"].as_str()?)).fold(Brokers::default(), Brokers::and);
     Outcome::Complete { fenced, unconfirmed: Brokers::default() }
+}
+
+#[test]
+fn an_unconfirmed_repeat_is_not_a_change() {
+    let outcome = |credentials: u8, unchanged: u8| {
+        let out = serde_json::json!({"revision": 9, "credentials": credentials, "unchanged": unchanged});
+        told(&Done { code: 7, out: out.to_string(), err: String::new() }).0
+    };
+    assert_eq!(outcome(1, 0), Outcome::Done { revision: 9 });
+    assert_eq!(outcome(0, 1), Outcome::NotDone);
 }
