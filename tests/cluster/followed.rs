@@ -234,6 +234,24 @@ async fn programs_follow_and_publish_by_rest_while_replicas_come_and_go() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_ends_with_its_api_token_even_if_the_name_is_reused() -> Result<()> {
+    let lab = Lab::start(1, 1).await?;
+    lab.set("message_access", "allow").await?;
+    lab.issue("pump").await?;
+    let create = ["access", "create", "chart", "--role", "operator", "--output", "json"];
+    let token: Value = serde_json::from_str(&lab.revoqctl_ok(&create).await?)?;
+    let header = format!("authorization: Bearer {}", token["token"].as_str().context("there is a token")?);
+    let url = format!("http://{}/api/v1/messages?device=pump", lab.rest(0)?);
+    let mut events = Talker::start(Command::new("curl").args(["-sSN", "-H", &header, &url]))?;
+    events.hear("event: nodes", PATIENCE).await?;
+    lab.revoqctl_ok(&["access", "remove", "chart"]).await?;
+    lab.revoqctl_ok(&create).await?;
+    events.hear("was removed", PATIENCE).await?;
+    lab.cluster.shutdown().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn withhold_hides_retained_payloads_and_refuse_does_not() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("sessions", "replicated").await?;

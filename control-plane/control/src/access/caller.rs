@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use revoq_credentials::{Administrator, AdministratorName, NodeId, NodeKind, NodeName, Role, TenantName};
+use revoq_credentials::{
+    Administrator, AdministratorName, Fingerprint, NodeId, NodeKind, NodeName, Role, TenantName,
+};
 use tonic::Request;
 
 /// The prefix of a broker node's name in the audit log.
@@ -15,6 +17,8 @@ pub(crate) enum Caller {
     Anonymous,
     Administrator {
         name: AdministratorName,
+        /// Identifies the certificate or API token. A name can be removed and issued again.
+        fingerprint: Fingerprint,
         role: Role,
         /// The tenant that the administrator is restricted to; `None` for the whole cluster.
         tenant: Option<TenantName>,
@@ -93,8 +97,8 @@ impl Caller {
 }
 
 impl From<Administrator> for Caller {
-    fn from(Administrator { name, role, tenant, .. }: Administrator) -> Caller {
-        Caller::Administrator { name, role, tenant, requested: None }
+    fn from(Administrator { name, fingerprint, role, tenant, .. }: Administrator) -> Caller {
+        Caller::Administrator { name, fingerprint, role, tenant, requested: None }
     }
 }
 

@@ -146,13 +146,13 @@ impl Access {
 
     /// Checks that an administrator is still authorized to read a stream that it opened.
     pub(crate) fn recheck(&self, caller: &Caller) -> Result<(), Status> {
-        let Caller::Administrator { name, .. } = caller else { return Ok(()) };
+        let Caller::Administrator { name, fingerprint, .. } = caller else { return Ok(()) };
         let reader = self.plane.stale_read()?;
         check_tenant_active(&reader, caller)?;
-        match query::administrator_within(&reader, caller.bound_to(), name).map_err(Error::from)? {
+        match query::administrator_by_fingerprint(&reader, fingerprint).map_err(Error::from)? {
             Some(row) if row.not_after >= self.plane.clock.now() => Ok(()),
             _ => Err(Status::unauthenticated(format!(
-                "the client certificate of \"{name}\" has expired or was removed; {}",
+                "the certificate or API token of \"{name}\" has expired or was removed; {}",
                 remedy(Some(ClusterRole::Administrator(Role::Auditor)))
             ))),
         }

@@ -91,6 +91,7 @@ mod tests {
         ] {
             let caller = Caller::Administrator {
                 name: "olga".parse().expect("a name"),
+                fingerprint: revoq_credentials::Fingerprint::of(b"olga"),
                 role: Role::Administrator,
                 tenant: bound.cloned(),
                 requested: requested.cloned(),

@@ -28,12 +28,12 @@ impl Operations {
     /// the caller's certificate, so API tokens cannot use this.
     pub(crate) async fn offer_sign_in(&self, caller: &Caller) -> Result<BrowserSecret, Error> {
         let permit = self.access.permit(caller, Action::SignIn, Reach::Visible)?;
-        let Caller::Administrator { name, .. } = caller else {
+        let Caller::Administrator { name, fingerprint, .. } = caller else {
             return Err(Error::Precondition(format!(
                 "{caller} is no administrator; `revoqctl administrator issue` makes you one"
             )));
         };
-        let administrator = query::administrator_within(&self.read(permit).await?, caller.bound_to(), name)?;
+        let administrator = query::administrator_by_fingerprint(&self.read(permit).await?, fingerprint)?;
         let administrator = administrator.filter(|one| one.shows != Some(Shown::Token)).ok_or_else(|| {
             Error::Precondition(format!("{name} shows a token; a browser is let in by who has a certificate"))
         })?;
