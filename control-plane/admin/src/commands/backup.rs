@@ -60,6 +60,10 @@ pub struct BackUp {
 /// [`Error::Status`], [`Error::File`].
 pub(super) async fn run(app: &mut App<'_>, arguments: BackUp) -> Result<(), Error> {
     let BackUp { target, messages, keep, every, secret } = arguments;
+    // Not an error, because the variable is often set in a shell that also has a context.
+    if secret.is_some() && app.global().endpoint.is_empty() {
+        app.note("the replicas' secret is not used without --endpoint; using the administrator's certificate");
+    }
     let source = Source::new(app, secret, messages)?;
     if let Some(keep) = keep {
         let folder = Folder { path: &target, source: &source };
