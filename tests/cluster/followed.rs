@@ -220,6 +220,8 @@ async fn programs_follow_and_publish_by_rest_while_replicas_come_and_go() -> Res
             }
         }
         lab.cluster.start_replica(stopped).await?;
+        let is_ready = || async { Ok(lab.cluster.replica(stopped)?.is_ready().then_some(())) };
+        revoq_tests::until("the replica has caught up", PATIENCE, is_ready).await?;
         lab.cluster.wait_ready().await?;
     }
     let body = json!({"topic": "pump/valve", "payload_base64": "AP8=", "qos": 1}).to_string();
