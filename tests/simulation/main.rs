@@ -9,7 +9,7 @@
 //! everything and tells nobody; [`invariants`] hold what must be true against all that happens, one promise a file. In
 //! the end all trouble ends, and everything must recover.
 //!
-//! [`messages`] is a world of its own, for `revoq_shard`.
+//! [`messages`] is a world of its own, for `revoq_message_log`.
 //!
 //! A seed is a run: the same seed takes the same steps, on every machine. A seed that breaks a promise is printed with
 //! the last lines of its trace, and can be run alone:

@@ -13,7 +13,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("revoq-routing", &["revoq-mqtt"]),
     ("revoq-rows", &[]),
     ("revoq-credentials", &["revoq-mqtt", "revoq-rows"]),
-    ("revoq-shard", &["revoq-credentials", "revoq-lease", "revoq-message", "revoq-mqtt", "revoq-rows"]),
+    ("revoq-message-log", &["revoq-credentials", "revoq-lease", "revoq-message", "revoq-mqtt", "revoq-rows"]),
     ("revoq-lease", &["revoq-credentials"]),
     ("revoq-process", &[]),
     ("revoq-proto", &["revoq-credentials"]),
@@ -28,7 +28,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-process",
             "revoq-proto",
             "revoq-rows",
-            "revoq-shard",
+            "revoq-message-log",
             "revoq-view",
         ],
     ),
@@ -45,7 +45,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "revoq-proto",
             "revoq-routing",
             "revoq-session",
-            "revoq-shard",
+            "revoq-message-log",
         ],
     ),
     ("revoq-local", &["revoq-broker", "revoq-control", "revoq-process", "revoq-proto"]),
@@ -74,7 +74,7 @@ const SANS_IO: &[&str] = &[
     "revoq-routing",
     "revoq-rows",
     "revoq-session",
-    "revoq-shard",
+    "revoq-message-log",
 ];
 const NOT_SANS_IO: &[&str] =
     &["futures-util", "mio", "rand", "rustix", "socket2", "tokio", "tokio-util", "tonic"];
@@ -146,7 +146,7 @@ fn sans_io_crates_know_no_input_and_output() {
         }
     }
     let fence = |name: &str| {
-        let control_plane = ["revoq-credentials", "revoq-lease", "revoq-rows", "revoq-shard"];
+        let control_plane = ["revoq-credentials", "revoq-lease", "revoq-rows", "revoq-message-log"];
         let folder = if control_plane.contains(&name) { "control-plane" } else { "broker-node" };
         let file = super::root().join(folder).join(&name["revoq-".len()..]).join("clippy.toml");
         std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))

@@ -7,11 +7,11 @@ use std::ops::Range;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use revoq_message::{Epoch, Message, Tick};
-use revoq_mqtt::{Publish as Packet, PublishProperties, QoS};
-use revoq_rows::{MemoryStore, Write};
-use revoq_shard::{
+use revoq_message_log::{
     Applied, Batch, Command, Effect, Entry, Limits, Outcome, Position, Process, Publish, apply,
 };
+use revoq_mqtt::{Publish as Packet, PublishProperties, QoS};
+use revoq_rows::{MemoryStore, Write};
 use serde::Serialize;
 
 use super::{Arguments, print_line, visit};

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
+use revoq_message_log::{Command, Down, Items, Line, Outcome, Position, Up};
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
-use revoq_shard::{Command, Down, Items, Line, Outcome, Position, Up};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;

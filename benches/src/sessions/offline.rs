@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use revoq_message_log::Position;
 use revoq_proto::client::{Options, Tls, endpoint};
 use revoq_proto::v1;
 use revoq_proto::v1::messages_client::MessagesClient;
-use revoq_shard::Position;
 use serde::Serialize;
 
 use super::scene::Scene;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use revoq_message::SubscriptionTerms;
+use revoq_message_log::{Claim, Client, Command, Detach, Position, Session, Subscribe};
 use revoq_mqtt::{QoS, SubscribeOptions};
-use revoq_shard::{Claim, Client, Command, Detach, Position, Session, Subscribe};
 
 use crate::replica::TENANT;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use revoq_shard::Position;
+use revoq_message_log::Position;
 
 use super::fact::Fact;
 use super::letter::{Letter, TOPICS};

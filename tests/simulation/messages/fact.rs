@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use revoq_shard::{Applied, Position};
+use revoq_message_log::{Applied, Position};
 
 #[derive(Clone, Debug)]
 #[expect(dead_code, reason = "some fields are there for who reads a trace")]

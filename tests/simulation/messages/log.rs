@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use revoq_message_log::{Applied, Command, Entry, Items, Process, apply};
 use revoq_rows::{MemoryStore, Write};
-use revoq_shard::{Applied, Command, Entry, Items, Process, apply};
 
 use super::fault::Fault;
 use super::packet::What;

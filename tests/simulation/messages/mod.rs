@@ -1,6 +1,6 @@
 //! Messages that outlive every broker node, in a world of their own.
 //!
-//! `revoq_shard` (`apply`, `query`, the leader's `Desk`, the broker node's `Line` and `Cursor`) and `revoq_lease` are the real ones.
+//! `revoq_message_log` (`apply`, `query`, the leader's `Desk`, the broker node's `Line` and `Cursor`) and `revoq_lease` are the real ones.
 //! Around them stand a [`log`] whose leader changes, [`replica`]s, broker [`node`]s as simple as they can be, and [`client`]s. Broker
 //! nodes are killed and cut off, streams and connections break, replicas lag, certificates end. [`invariants`] hold what must be true
 //! against all that happens, one promise a file. In the end all trouble ends, and each kept session gets what waits for it.

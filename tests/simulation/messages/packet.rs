@@ -1,7 +1,7 @@
 //! What travels between clients, broker nodes and replicas, and what happens without travelling.
 
-use revoq_shard::query::{Page, Resumed};
-use revoq_shard::{Position, Process};
+use revoq_message_log::query::{Page, Resumed};
+use revoq_message_log::{Position, Process};
 
 /// Who has connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,7 +136,7 @@ pub(super) enum What {
     Announce {
         seat: u8,
         term: u64,
-        to: revoq_shard::leader::Output,
+        to: revoq_message_log::leader::Output,
         index: u64,
         filters: Vec<(String, String)>,
     },

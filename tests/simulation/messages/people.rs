@@ -1,6 +1,6 @@
 //! Who the clients are, and which of their certificates have ended.
 
-use revoq_shard::{Client, Fingerprint};
+use revoq_message_log::{Client, Fingerprint};
 
 use super::letter::TENANTS;
 

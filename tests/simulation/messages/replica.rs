@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use revoq_lease::{NodeRow, Proof};
+use revoq_message_log::leader::{Desk, Output};
+use revoq_message_log::{Command, Limits, Position, Process, Purge, Rule, Sweep, WillDecision, query};
 use revoq_mqtt::TopicFilter;
 use revoq_rows::{MemoryStore, Write};
-use revoq_shard::leader::{Desk, Output};
-use revoq_shard::{Command, Limits, Position, Process, Purge, Rule, Sweep, WillDecision, query};
 
 use super::fault::Fault;
 use super::log::Log;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_shard::Process;
+use revoq_message_log::Process;
 
 use super::fact::Fact;
 use super::fault::Fault;

@@ -170,7 +170,7 @@ impl World {
         }
     }
 
-    fn opened(&mut self, wire: u64, process: Option<revoq_shard::Process>) -> Option<Place> {
+    fn opened(&mut self, wire: u64, process: Option<revoq_message_log::Process>) -> Option<Place> {
         let (place, process) = (self.stage.end(wire, 1)?, process?);
         if let Place::Replica(seat) = place {
             self.replicas[usize::from(seat)].open(&mut self.stage, wire, process);
@@ -266,8 +266,9 @@ impl World {
         match fact {
             Fact::Committed { applied, .. } => {
                 for effect in &applied.effects {
-                    totals.wills += u64::from(matches!(effect, revoq_shard::Effect::Will { .. }));
-                    totals.taken_over += u64::from(matches!(effect, revoq_shard::Effect::TakenOver { .. }));
+                    totals.wills += u64::from(matches!(effect, revoq_message_log::Effect::Will { .. }));
+                    totals.taken_over +=
+                        u64::from(matches!(effect, revoq_message_log::Effect::TakenOver { .. }));
                 }
                 self.stage.trace.line(self.stage.now, fact);
             }

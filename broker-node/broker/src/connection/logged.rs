@@ -7,10 +7,10 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
+use revoq_message_log::{Outcome, Position};
 use revoq_mqtt::{PacketId, ReasonCode, TopicFilter};
 use revoq_routing::stable_hash;
 use revoq_session::{Delivery, Message, Output, Progress, PublishToken, StreamId};
-use revoq_shard::{Outcome, Position};
 use tokio::sync::oneshot;
 
 use super::answers::{Answer, Delayed};

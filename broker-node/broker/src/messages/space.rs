@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use revoq_message::{Delivery, Guard, Message, SubscriptionTerms};
+use revoq_message_log::Position;
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_routing::{Draw, HashKeys, Shared, Strategy, Table, Wants};
 use revoq_session::{SessionState, StreamId};
-use revoq_shard::Position;
 use slab::Slab;
 
 use super::figures::Figures;

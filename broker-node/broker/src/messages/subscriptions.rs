@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 use revoq_credentials::{Principal, View};
+use revoq_message_log::Position;
 use revoq_mqtt::{ClientId, Meant, QoS, ReasonCode, TopicFilter};
 use revoq_routing::{Wants, stable_hash};
 use revoq_session::{Delivery, Message, SessionState, StreamId, SubscriptionTerms, Tick, TopicMaps};
-use revoq_shard::Position;
 use tokio::sync::oneshot;
 
 use super::figures::{Figures, SYS};

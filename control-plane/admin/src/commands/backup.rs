@@ -62,7 +62,9 @@ pub(super) async fn run(app: &mut App<'_>, arguments: BackUp) -> Result<(), Erro
     let BackUp { target, messages, keep, every, secret } = arguments;
     // Not an error, because the variable is often set in a shell that also has a context.
     if secret.is_some() && app.global().endpoint.is_empty() {
-        app.note("the replicas' secret is not used without --endpoint; using the administrator's certificate");
+        app.note(
+            "the replicas' secret is not used without --endpoint; using the administrator's certificate",
+        );
     }
     let source = Source::new(app, secret, messages)?;
     if let Some(keep) = keep {

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use revoq_control::{Config, Join, NodeKind, Replica};
 use revoq_credentials::{NodeId, Operation};
 use revoq_message::{Epoch, Message, StreamId, SubscriptionTerms, Tick};
-use revoq_mqtt::{Publish as Packet, PublishProperties, QoS, SubscribeOptions};
-use revoq_shard::{
+use revoq_message_log::{
     Batch, Claim, Client, Command, Detach, Entry, Limits, Process, Publish, Session, Subscribe, query,
 };
+use revoq_mqtt::{Publish as Packet, PublishProperties, QoS, SubscribeOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};

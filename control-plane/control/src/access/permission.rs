@@ -217,7 +217,8 @@ mod tests {
     use super::*;
 
     fn somebody(role: Role) -> Caller {
-        let (name, fingerprint) = ("otto".parse().expect("a name"), revoq_credentials::Fingerprint::of(b"otto"));
+        let (name, fingerprint) =
+            ("otto".parse().expect("a name"), revoq_credentials::Fingerprint::of(b"otto"));
         Caller::Administrator { name, fingerprint, role, tenant: None, requested: None }
     }
 

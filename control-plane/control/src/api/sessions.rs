@@ -1,11 +1,11 @@
 //! Live sessions of all broker nodes, and persistent sessions.
 
 use prost::Message;
+use revoq_message_log::query::{Consumer, Queue, Subscribed};
 use revoq_proto::convert::{parse, parse_optional};
 use revoq_proto::v1;
 use revoq_proto::v1::kept_session::Subscription;
 use revoq_proto::v1::sessions_server::Sessions;
-use revoq_shard::query::{Consumer, Queue, Subscribed};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::selector::asked;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use revoq_consensus::{Applied, Machine};
+use revoq_message_log::Effect;
 use revoq_rows::{ReadError, Reader};
-use revoq_shard::Effect;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// The applied index, and the effects of the newly applied entries that have any.
@@ -42,7 +42,8 @@ impl Machine for MessageLog {
         index: u64,
         command: &Bytes,
     ) -> Result<Applied<Vec<Effect>>, ReadError> {
-        let revoq_shard::Applied { writes, effects } = revoq_shard::apply(reader, index, command)?;
+        let revoq_message_log::Applied { writes, effects } =
+            revoq_message_log::apply(reader, index, command)?;
         let event = (!effects.is_empty()).then_some(effects);
         Ok(Applied { writes, change: None, response: Vec::new(), event })
     }
@@ -63,8 +64,8 @@ impl Machine for MessageLog {
 
 #[cfg(test)]
 mod tests {
+    use revoq_message_log::{Batch, Command, Entry, Limits, Outcome, Process};
     use revoq_rows::MemoryStore;
-    use revoq_shard::{Batch, Command, Entry, Limits, Outcome, Process};
     use tokio::sync::mpsc::error::TryRecvError;
 
     use super::*;

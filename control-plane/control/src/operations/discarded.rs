@@ -8,10 +8,10 @@ use revoq_credentials::query::Admissions;
 use revoq_credentials::{
     DeviceName, Fingerprint, Millis, NodeId, RevokedSerial, TenantName, TopicMap, query,
 };
+use revoq_message_log::Position;
+use revoq_message_log::query as log;
 use revoq_mqtt::{TopicFilter, TopicMaps};
 use revoq_rows::ReadError;
-use revoq_shard::Position;
-use revoq_shard::query as log;
 use tokio::time::timeout;
 
 use super::Operations;
@@ -72,7 +72,7 @@ impl States {
 
     fn add_used(&self, fingerprints: &[Fingerprint], sessions: &mut Sessions) -> Result<(), ReadError> {
         fingerprints.iter().try_for_each(|fingerprint| {
-            let fingerprint = revoq_shard::Fingerprint(fingerprint.0);
+            let fingerprint = revoq_message_log::Fingerprint(fingerprint.0);
             log::away_with(&self.messages, &fingerprint, |tenant, number| {
                 sessions.insert((tenant.to_owned(), number));
             })
@@ -124,7 +124,7 @@ impl States {
     }
 
     /// Returns the topic maps of a client. They are empty if its device has been deleted.
-    fn names(&self, tenant: &TenantName, client: &revoq_shard::Client<'_>, now: Millis) -> TopicMaps {
+    fn names(&self, tenant: &TenantName, client: &revoq_message_log::Client<'_>, now: Millis) -> TopicMaps {
         let (device, client_id) = (client.device.parse::<DeviceName>().ok(), Some(client.id.to_owned()));
         let client = Client { tenant: tenant.clone(), device, client_id };
         rights::topic_maps(&self.credentials, &client, now).unwrap_or_default()

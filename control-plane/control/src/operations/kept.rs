@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use revoq_consensus::StateReader;
 use revoq_credentials::{DeviceName, Fingerprint, Millis, NodeId, State, TenantName, query};
+use revoq_message_log::query::{self as log, Backlog, Drops, Kept, Subscribed};
+use revoq_message_log::{Batch, Client, Command, Discard, Entry, Limits, Position};
 use revoq_rows::{ReadError, Reader};
-use revoq_shard::query::{self as log, Backlog, Drops, Kept, Subscribed};
-use revoq_shard::{Batch, Client, Command, Discard, Entry, Limits, Position};
 
 use super::{Operations, pages, seen};
 use crate::access::{Action, Caller, Permit, Reach};

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use revoq_credentials::TenantName;
-use revoq_shard::Quota;
-use revoq_shard::query::{self as log, Queue, Sums};
+use revoq_message_log::Quota;
+use revoq_message_log::query::{self as log, Queue, Sums};
 
 use super::Operations;
 use super::kept::NOT_IN_THE_LOG;

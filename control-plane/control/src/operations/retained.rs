@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use revoq_credentials::{MessageAccess, TenantName, query};
+use revoq_message_log::Discard;
+use revoq_message_log::query::{self as log, Content, Retained};
 use revoq_rows::Reader;
-use revoq_shard::Discard;
-use revoq_shard::query::{self as log, Content, Retained};
 
 use super::{Operations, found_tenant, pages};
 use crate::access::{Action, Caller, Permit, Reach};

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use revoq_consensus::{Group, Status};
 use revoq_control::{Config, Join, MessageLog, NodeKind, Replica};
 use revoq_credentials::{NodeId, Operation};
-use revoq_shard::{Batch, Claim, Client, Command, Entry, Limits, Process, query};
+use revoq_message_log::{Batch, Claim, Client, Command, Entry, Limits, Process, query};
 use tokio::runtime::{Builder, Runtime};
 
 async fn found(replicas: &Replicas, founder: u64) -> Result<()> {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_shard::query;
+use revoq_message_log::query;
 
 use super::subscriptions::Subscriptions;
 use super::{Invariant, Scene};

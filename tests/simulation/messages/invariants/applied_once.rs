@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use revoq_shard::{Effect, Process};
+use revoq_message_log::{Effect, Process};
 
 use super::{Invariant, Scene};
 use crate::messages::fact::Fact;

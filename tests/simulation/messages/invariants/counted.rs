@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use revoq_message_log::query;
 use revoq_rows::MemoryStore;
-use revoq_shard::query;
 
 use super::{Invariant, Scene};
 use crate::messages::letter::TENANTS;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use revoq_shard::query;
+use revoq_message_log::query;
 
 use super::{Invariant, Scene};
 use crate::clock::{MILLISECOND, SECOND, Time};

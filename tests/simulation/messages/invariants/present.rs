@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use revoq_shard::{Command, Position, query};
+use revoq_message_log::{Command, Position, query};
 
 use super::{Invariant, Scene};
 use crate::messages::fact::Fact;

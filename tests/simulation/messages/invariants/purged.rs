@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use revoq_message_log::{Command, Effect, Fingerprint, Outcome};
 use revoq_rows::{Reader as _, prefix};
-use revoq_shard::{Command, Effect, Fingerprint, Outcome};
 
 use super::{Invariant, Scene};
 use crate::messages::fact::Fact;

@@ -1,7 +1,7 @@
 //! All replicas come to the same rows, also one that begins anew; and each broker node knows what kept sessions want.
 
+use revoq_message_log::apply;
 use revoq_rows::MemoryStore;
-use revoq_shard::apply;
 
 use super::{Invariant, Scene};
 use crate::messages::node::Node;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use revoq_message_log::{Position, query};
 use revoq_rows::MemoryStore;
-use revoq_shard::{Position, query};
 
 use crate::messages::fact::Fact;
 use crate::messages::people;

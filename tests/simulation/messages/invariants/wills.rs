@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use revoq_lease::Permitted;
-use revoq_shard::{Command, Effect, Outcome, Position, Process, Rule, query};
+use revoq_message_log::{Command, Effect, Outcome, Position, Process, Rule, query};
 
 use super::{Invariant, Scene};
 use crate::messages::fact::Fact;
@@ -85,7 +85,7 @@ impl Wills {
     }
 
     /// A claim that was granted.
-    fn claimed(&mut self, claim: &revoq_shard::Claim<'_>, position: Position, time: u64) {
+    fn claimed(&mut self, claim: &revoq_message_log::Claim<'_>, position: Position, time: u64) {
         let name = (claim.client.tenant.to_owned(), claim.client.id.to_owned());
         if let Some(left) = self.claims.insert(name, position).and_then(|before| self.left.get_mut(&before)) {
             left.taken.get_or_insert(time);
@@ -95,7 +95,7 @@ impl Wills {
         }
     }
 
-    fn detached(&mut self, detach: &revoq_shard::Detach<'_>, time: u64) -> Result<(), String> {
+    fn detached(&mut self, detach: &revoq_message_log::Detach<'_>, time: u64) -> Result<(), String> {
         let Some(left) = self.left.get_mut(&detach.claim) else { return Ok(()) };
         left.goodbye.get_or_insert(detach.is_will_void);
         let (taken, published) = (left.taken, self.fired.get(&left.letter));
@@ -135,7 +135,7 @@ impl Invariant for Wills {
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
         let Fact::Committed { entry, applied, .. } = fact else { return Ok(()) };
-        let time = revoq_rows::decode::<revoq_shard::Entry<'_>>(entry).map_or(0, |entry| entry.time);
+        let time = revoq_rows::decode::<revoq_message_log::Entry<'_>>(entry).map_or(0, |entry| entry.time);
         for (by, number, command) in commands(entry) {
             match command {
                 Command::Claim(claim) => {

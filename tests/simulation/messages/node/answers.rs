@@ -1,7 +1,7 @@
 //! What the leader says, and what replicas read for it.
 
-use revoq_shard::query::{Page, Resumed, Waiting};
-use revoq_shard::{Command, Cursor, Down, Exchange, Heard, Outcome, Position, Up};
+use revoq_message_log::query::{Page, Resumed, Waiting};
+use revoq_message_log::{Command, Cursor, Down, Exchange, Heard, Outcome, Position, Up};
 
 use super::window::{Flying, Step};
 use super::{Node, Window};

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use revoq_credentials::StaleGrace;
 use revoq_lease::{Freshness, Now, Permitted};
-use revoq_shard::{Command, Detach, Items, Line, Position, Process, Session, Up, WillCheck};
+use revoq_message_log::{Command, Detach, Items, Line, Position, Process, Session, Up, WillCheck};
 
 use super::fact::Fact;
 use super::fault::Fault;

@@ -2,8 +2,8 @@
 
 use revoq_lease::Permitted;
 use revoq_message::{StreamId, SubscriptionTerms};
+use revoq_message_log::{Claim, Command, Publish, Subscribe, Will};
 use revoq_mqtt::SubscribeOptions;
-use revoq_shard::{Claim, Command, Publish, Subscribe, Will};
 
 use super::answers::Ask;
 use super::window::Step;
@@ -44,7 +44,7 @@ impl Node {
             Node::tell(stage, link, Packet::Refused);
             return stage.hang_up(link, 1);
         }
-        let window = Window::new(revoq_shard::Position::START);
+        let window = Window::new(revoq_message_log::Position::START);
         self.links
             .insert(link, Link { client, connect, session: None, is_up: false, is_present: false, window });
         self.claim(stage, link, client, &connect);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use revoq_shard::{Cursor, Exchange, Position};
+use revoq_message_log::{Cursor, Exchange, Position};
 
 #[derive(Debug)]
 pub(super) struct Window {

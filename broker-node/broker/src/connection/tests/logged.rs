@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use revoq_credentials::{Change, State};
-use revoq_shard::{Fingerprint, Purge};
+use revoq_message_log::{Fingerprint, Purge};
 use rustls::version::TLS13;
 use tokio::io::{AsyncRead, AsyncWrite};
 

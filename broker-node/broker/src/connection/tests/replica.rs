@@ -12,6 +12,8 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer};
 use revoq_lease::{NodeRow, Proof};
+use revoq_message_log::leader::{Desk, Output};
+use revoq_message_log::{Command, Exchange, Limits, Position, Process, Purge, apply, query};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::SERVER_NAME;
 use revoq_proto::client::{ControlChannel, Options, Tls};
@@ -22,8 +24,6 @@ use revoq_proto::v1::{
     retained_reply,
 };
 use revoq_rows::MemoryStore;
-use revoq_shard::leader::{Desk, Output};
-use revoq_shard::{Command, Exchange, Limits, Position, Process, Purge, apply, query};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 
 use revoq_credentials::TenantName;
 use revoq_message::Message;
+use revoq_message_log::{GROUPS_MAX, Position};
 use revoq_mqtt::{QoS, TopicFilter};
 use revoq_routing::{Draw, FilterKey, Members, Notice, Wants, stable_hash};
-use revoq_shard::{GROUPS_MAX, Position};
 
 use super::{Mesh, Offered, SpaceName};
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use revoq_credentials::TenantName;
 use revoq_message::Message;
+use revoq_message_log::Position;
 use revoq_mqtt::QoS;
 use revoq_routing::Notice;
-use revoq_shard::Position;
 
 use super::wire::Writer;
 use crate::messages::ClusterEpoch;

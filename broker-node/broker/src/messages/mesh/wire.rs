@@ -15,8 +15,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use revoq_credentials::TenantName;
 use revoq_message::{Epoch, Message, Tick};
+use revoq_message_log::Position;
 use revoq_routing::{FilterKey, Notice, Shape};
-use revoq_shard::Position;
 
 use super::outbox::{Item, Offer, OfferId, Publish};
 use crate::clock::{self, Now};

@@ -12,9 +12,9 @@ use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use revoq_credentials::will::{self, WillDenial};
 use revoq_credentials::{Principal, State, TenantName, Verdict, View};
+use revoq_message_log::WillCheck;
 use revoq_mqtt::ClientId;
 use revoq_session::Message;
-use revoq_shard::WillCheck;
 use tokio::sync::Notify;
 
 use crate::access::{Access, Details, Entry, Renewed, Rights};

@@ -8,13 +8,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use revoq_credentials::DeviceName;
 use revoq_message::{Message, SubscriptionTerms};
-use revoq_mqtt::{PacketId, Topic, TopicFilter};
-use revoq_routing::stable_hash;
-use revoq_session::{Progress, SessionState};
-use revoq_shard::{
+use revoq_message_log::{
     Claim, Client, Command, Cursor, Detach, Exchange, Fetch, Fingerprint, Outcome, Position, Publish,
     Session, Stands, Subscribe, Will, WillCheck,
 };
+use revoq_mqtt::{PacketId, Topic, TopicFilter};
+use revoq_routing::stable_hash;
+use revoq_session::{Progress, SessionState};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use revoq_message::{Delivery, Message, SubscriptionTerms};
+use revoq_message_log::{Cursor, Position};
 use revoq_mqtt::TopicFilter;
 use revoq_session::StreamId;
-use revoq_shard::{Cursor, Position};
 
 use crate::access::Entry;
 

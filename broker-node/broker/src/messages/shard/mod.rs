@@ -35,9 +35,9 @@ use parking_lot::Mutex;
 use revoq_credentials::{Keeping, View};
 use revoq_lease::{Freshness, Permitted};
 use revoq_message::Message;
+use revoq_message_log::{Command, Outcome, Position};
 use revoq_mqtt::QoS;
 use revoq_proto::client::ControlChannel;
-use revoq_shard::{Command, Outcome, Position};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 

@@ -16,9 +16,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, poll_fn};
 use revoq_credentials::TenantName;
+use revoq_message_log::{Command, Outcome, Position, Publish};
 use revoq_mqtt::{QoS, ReasonCode};
 use revoq_session::{Message, PublishToken};
-use revoq_shard::{Command, Outcome, Position, Publish};
 use tokio::time::timeout;
 
 use super::{Held, Logged, Shard};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use revoq_message::SubscriptionTerms;
+use revoq_message_log::{Position, Up};
 use revoq_mqtt::TopicFilter;
-use revoq_shard::{Position, Up};
 
 use super::Shard;
 use super::follower::{Follower, Stored};

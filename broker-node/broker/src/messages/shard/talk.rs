@@ -7,9 +7,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use revoq_message_log::{Heard, Line, NOTHING, Outcome, Position, Up};
 use revoq_mqtt::TopicFilter;
 use revoq_proto::v1::MessagesFrame;
-use revoq_shard::{Heard, Line, NOTHING, Outcome, Position, Up};
 use tokio::sync::oneshot;
 
 use super::Logged;

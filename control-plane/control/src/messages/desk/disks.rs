@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use revoq_consensus::{Disk, Member};
+use revoq_message_log::quota::DiskSpace;
 use revoq_proto::v1;
-use revoq_shard::quota::DiskSpace;
 use tokio::time::{Instant, timeout};
 
 use super::Backing;

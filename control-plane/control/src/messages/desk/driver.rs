@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use revoq_lease::Proof;
-use revoq_shard::leader::{Desk, Output};
-use revoq_shard::query::{Drops, Sums};
-use revoq_shard::{Command, Effect, Process};
+use revoq_message_log::leader::{Desk, Output};
+use revoq_message_log::query::{Drops, Sums};
+use revoq_message_log::{Command, Effect, Process};
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use revoq_shard::query::Drops;
+use revoq_message_log::query::Drops;
 use tokio::time::Instant;
 use tracing::warn;
 

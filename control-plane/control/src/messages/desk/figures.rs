@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use revoq_consensus::Disk;
 use revoq_credentials::will::WillDenial;
-use revoq_shard::query::Sums;
+use revoq_message_log::query::Sums;
 
 /// The metrics of the message log's leader. Clones are cheap and share the values.
 #[derive(Clone, Default)]

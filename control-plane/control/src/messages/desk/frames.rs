@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use minicbor::decode::Error;
 use revoq_consensus::{COMMAND_SIZE_MAX, COMMAND_SIZE_PORTABLE};
 use revoq_credentials::Feature;
-use revoq_shard::{COMMAND_BYTES_MAX, COMMAND_BYTES_PORTABLE, Items, NOTHING, Up};
+use revoq_message_log::{COMMAND_BYTES_MAX, COMMAND_BYTES_PORTABLE, Items, NOTHING, Up};
 
 use crate::plane::Plane;
 

@@ -6,7 +6,7 @@
 //!        └────────── frames ◀──────────┘  └────────── effects ◀── Machine ◀────┘
 //! ```
 //!
-//! A replica has a [`Desk`](revoq_shard::leader::Desk) while it is the group's leader. The value is created
+//! A replica has a [`Desk`](revoq_message_log::leader::Desk) while it is the group's leader. The value is created
 //! once all entries of earlier leaders are applied. Losing the leadership drops it and closes all streams,
 //! and broker nodes resend their unacknowledged commands to the next leader.
 
@@ -27,7 +27,9 @@ use std::time::Duration;
 
 use revoq_consensus::Group;
 use revoq_credentials::settings::quota::QuotaSettings;
-use revoq_shard::{Command, Discard, Evict, Limits, Position, Purge, Quotas, Rule, Sweep, WillDecision};
+use revoq_message_log::{
+    Command, Discard, Evict, Limits, Position, Purge, Quotas, Rule, Sweep, WillDecision,
+};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -150,8 +152,8 @@ fn refuse(heard: Heard) {
 
 #[cfg(test)]
 mod tests {
+    use revoq_message_log::{Batch, Claim, Client, Effect, Entry, Outcome, Process, query};
     use revoq_rows::MemoryStore;
-    use revoq_shard::{Batch, Claim, Client, Effect, Entry, Outcome, Process, query};
 
     use super::*;
 
@@ -161,7 +163,7 @@ mod tests {
         command.encode(&mut commands);
         let batches = vec![Batch { from, first: 1, commands: &commands }];
         let entry = Entry { time: 0, limits: LIMITS, batches }.encode().into();
-        let applied = revoq_shard::apply(rows, index, &entry).expect("rows in memory are read");
+        let applied = revoq_message_log::apply(rows, index, &entry).expect("rows in memory are read");
         rows.commit(&applied.writes);
         applied.effects.iter().any(|effect| matches!(effect, Effect::Answer { outcome: Outcome::More, .. }))
     }

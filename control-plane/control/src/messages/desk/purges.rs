@@ -7,8 +7,8 @@ use futures_util::StreamExt as _;
 use revoq_consensus::Group;
 use revoq_credentials::query::Admissions;
 use revoq_credentials::{AuthorityView, Change, Event, Fingerprint, TenantName, query};
+use revoq_message_log::Purge;
 use revoq_rows::ReadError;
-use revoq_shard::Purge;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
@@ -100,7 +100,7 @@ async fn purge(event: &Event, chores: &mpsc::Sender<Chore>) -> bool {
 }
 
 async fn send(chores: &mpsc::Sender<Chore>, fingerprint: Fingerprint, revision: u64) {
-    let fingerprint = revoq_shard::Fingerprint(fingerprint.0);
+    let fingerprint = revoq_message_log::Fingerprint(fingerprint.0);
     // Sending fails only after the driver has stopped, which also cancels this task.
     let _ = chores.send(Chore::Purge(Purge { fingerprint, revision, publishes_wills: true })).await;
 }
@@ -121,7 +121,7 @@ async fn look_at_all(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) -> Re
 /// Schedules the deletion of the data of deleted tenants.
 async fn forget_tenants(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) -> Result<(), Error> {
     let group = backing.group.clone();
-    let tenants = off_the_workers(move || Ok(revoq_shard::query::tenants(&group.reader()?)?)).await?;
+    let tenants = off_the_workers(move || Ok(revoq_message_log::query::tenants(&group.reader()?)?)).await?;
     // This read is newer than the list above, so a missing tenant has been deleted.
     let state = backing.plane.read().await?;
     let gone = off_the_workers(move || {
@@ -147,7 +147,7 @@ fn ended(backing: &Backing) -> Result<(u64, Vec<Fingerprint>), Error> {
     let (state, sessions) = (backing.plane.stale_read()?, backing.group.reader()?);
     let (mut ended, mut failed) = (Vec::new(), Ok(()));
     let mut admissions = Admissions::new(&state)?;
-    revoq_shard::query::credentials(&sessions, |fingerprint, tenant| {
+    revoq_message_log::query::credentials(&sessions, |fingerprint, tenant| {
         let fingerprint = Fingerprint(fingerprint.0);
         match has_ended(&mut admissions, &fingerprint, tenant) {
             Ok(true) if ended.last() != Some(&fingerprint) => ended.push(fingerprint),

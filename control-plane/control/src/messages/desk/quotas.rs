@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use revoq_credentials::query as credentials;
 use revoq_credentials::settings::quota::QuotaSettings;
+use revoq_message_log::query::{self, Sums};
+use revoq_message_log::quota::DiskSpace;
+use revoq_message_log::{Quotas, Rule};
 use revoq_rows::Reader;
-use revoq_shard::query::{self, Sums};
-use revoq_shard::quota::DiskSpace;
-use revoq_shard::{Quotas, Rule};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};

@@ -3,8 +3,8 @@
 use revoq_consensus::Group;
 use revoq_credentials::cluster_time::SKEW_TOLERANCE_MS;
 use revoq_lease::NodeRow;
-use revoq_shard::query::{self, SharedSubscription, Sums, Unspoken};
-use revoq_shard::{Position, Process};
+use revoq_message_log::query::{self, SharedSubscription, Sums, Unspoken};
+use revoq_message_log::{Position, Process};
 use tokio::sync::{Notify, mpsc};
 
 use super::{Backing, Chore, MessageLog};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_credentials::{Feature, Operation};
+use revoq_message_log::{Rule, query};
 use revoq_rows::Reader as _;
-use revoq_shard::{Rule, query};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tracing::{debug, info};

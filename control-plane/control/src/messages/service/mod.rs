@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use revoq_consensus::StateReader;
+use revoq_message_log::{COMMAND_BYTES_MAX, Position};
 use revoq_proto::GRPC_PAGE_MAX;
 use revoq_proto::v1::messages_server::{Messages as Service, MessagesServer};
 use revoq_proto::v1::{self, MessagesFrame};
-use revoq_shard::{COMMAND_BYTES_MAX, Position};
 use tokio_stream::Stream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming, async_trait};

@@ -2,12 +2,12 @@
 
 use prost::Message as _;
 use revoq_consensus::StateReader;
+use revoq_message_log::query::{self, Resumed, Retained, Waiting};
+use revoq_message_log::{Client, Position};
 use revoq_mqtt::{Topic, TopicFilter};
 use revoq_proto::v1::resume_reply::{Exchange, Subscription};
 use revoq_proto::v1::retained_reply::RetainedMessage;
 use revoq_proto::v1::{self, StoredMessage};
-use revoq_shard::query::{self, Resumed, Retained, Waiting};
-use revoq_shard::{Client, Position};
 
 use crate::error::Error;
 
@@ -56,7 +56,7 @@ fn add_in_flight(
     let Resumed { received, exchanges, floor, .. } = query::in_flight(reader, tenant, session)?;
     (reply.received, reply.floor) = (received.into_iter().map(u32::from).collect(), floor.0);
     let (mut bytes, mut is_complete) = (reply.encoded_len(), true);
-    for revoq_shard::Exchange { packet_id, message, is_at_least_once } in exchanges {
+    for revoq_message_log::Exchange { packet_id, message, is_at_least_once } in exchanges {
         let message = match message {
             Some(position) if bytes >= bytes_max => {
                 is_complete = false;

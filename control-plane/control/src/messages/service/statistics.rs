@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use revoq_consensus::{Group, StateReader};
+use revoq_message_log::query::{self, Offline};
 use revoq_proto::v1;
 use revoq_proto::v1::statistics_reply::Counts;
-use revoq_shard::query::{self, Offline};
 use tokio::task::spawn_blocking;
 use tracing::debug;
 

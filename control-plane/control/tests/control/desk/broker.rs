@@ -6,14 +6,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use revoq_message::{Epoch, Message, StreamId, SubscriptionTerms, Tick};
+use revoq_message_log::{
+    Claim, Client, Command, Down, Fingerprint, Heard, Items, Line, Outcome, Position, Publish, Session,
+    Subscribe, Up, Will,
+};
 use revoq_mqtt::{Publish as Packet, PublishProperties, QoS, SubscribeOptions};
 use revoq_proto::client::Tls;
 use revoq_proto::v1::MessagesFrame;
 use revoq_proto::v1::messages_client::MessagesClient;
-use revoq_shard::{
-    Claim, Client, Command, Down, Fingerprint, Heard, Items, Line, Outcome, Position, Publish, Session,
-    Subscribe, Up, Will,
-};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;

@@ -9,6 +9,7 @@ use crate::support::{Replicas, TENANT, refused, until};
 use anyhow::{Context, Result, anyhow, ensure};
 use broker::{Broker, channels, claim, message, payload};
 use revoq_credentials::{NodeId, Operation};
+use revoq_message_log::{Claim, Client, Command, Fingerprint, Publish, Session, query};
 use revoq_proto::client::{Options, endpoint};
 use revoq_proto::v1;
 use revoq_proto::v1::certificates_client::CertificatesClient;
@@ -16,7 +17,6 @@ use revoq_proto::v1::credentials_client::CredentialsClient;
 use revoq_proto::v1::messages_client::MessagesClient;
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::tenants_client::TenantsClient;
-use revoq_shard::{Claim, Client, Command, Fingerprint, Publish, Session, query};
 use tonic::Code;
 use tonic::transport::Channel;
 

@@ -10,8 +10,8 @@ use revoq_credentials::{
     Certificate, Credential, DeviceName, Fingerprint, Held, Millis, Password, Policies, Principal, Rules,
     Subject, TenantName, Token, Username, Verdict,
 };
+use revoq_message_log::query::{Author, PendingWill};
 use revoq_rows::{ReadError, Reader};
-use revoq_shard::query::{Author, PendingWill};
 
 use crate::operations::Details;
 

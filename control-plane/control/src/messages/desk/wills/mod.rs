@@ -8,8 +8,8 @@ mod authorizer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use revoq_shard::query::{self, PendingWill};
-use revoq_shard::{Position, WillDecision};
+use revoq_message_log::query::{self, PendingWill};
+use revoq_message_log::{Position, WillDecision};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 use tracing::debug;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use revoq_message_log::leader::Desk;
+use revoq_message_log::{Claim, Command, Detach, Down, Exchange, Items, Outcome, Position, Session, query};
 use revoq_mqtt::QoS;
-use revoq_shard::leader::Desk;
-use revoq_shard::{Claim, Command, Detach, Down, Exchange, Items, Outcome, Position, Session, query};
 
 use crate::rig::*;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use revoq_message::{Epoch, Message, StreamId, SubscriptionTerms, Tick};
-use revoq_mqtt::{Publish as Packet, PublishProperties, QoS, SubscribeOptions};
-use revoq_rows::MemoryStore;
-use revoq_shard::{
+use revoq_message_log::{
     Batch, Claim, Client, Command, Detach, Effect, Entry, Limits, Outcome, Position, Process, Publish,
     Session, Subscribe, Sweep, Will, apply, query,
 };
+use revoq_mqtt::{Publish as Packet, PublishProperties, QoS, SubscribeOptions};
+use revoq_rows::MemoryStore;
 
 use crate::checks::check;
 use crate::lives::Lives;

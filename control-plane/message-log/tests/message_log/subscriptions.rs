@@ -1,7 +1,7 @@
 //! The subscriptions of persistent sessions.
 
+use revoq_message_log::{Command, Effect, Outcome, Subscribe, query};
 use revoq_mqtt::QoS;
-use revoq_shard::{Command, Effect, Outcome, Subscribe, query};
 
 use crate::rig::*;
 

@@ -1,8 +1,8 @@
 //! Duplicate, out-of-order and invalid commands.
 
 use bytes::Bytes;
+use revoq_message_log::{Claim, Client, Command, Effect, Outcome, Position, Publish, Session, Subscribe};
 use revoq_mqtt::QoS;
-use revoq_shard::{Claim, Client, Command, Effect, Outcome, Position, Publish, Session, Subscribe};
 
 use crate::rig::*;
 

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use revoq_credentials::settings::quota::Overflow;
-use revoq_mqtt::QoS;
-use revoq_rows::MemoryStore;
-use revoq_shard::{
+use revoq_message_log::{
     Claim, Client, Command, Detach, Effect, Exchange, Fingerprint, Outcome, Position, Process, Publish,
     Purge, Rule, Session, Subscribe, Sweep, apply, query,
 };
+use revoq_mqtt::QoS;
+use revoq_rows::MemoryStore;
 
 use crate::oracle::Oracle;
 use crate::quotas::quotas;

@@ -1,7 +1,7 @@
 //! The leader's maintenance tasks: lost processes and invalidated credentials.
 
+use revoq_message_log::{Claim, Command, Fingerprint, Outcome, Process, Purge, query};
 use revoq_mqtt::QoS;
-use revoq_shard::{Claim, Command, Fingerprint, Outcome, Process, Purge, query};
 
 use crate::rig::*;
 
@@ -56,7 +56,7 @@ fn much_is_done_in_steps() {
     rig.ask(A, Command::Unsubscribe { session: reader, filter: "w" });
     let lingering = query::lingering(&rig.store, "t").expect("the rows are read");
     let (filter, until) = lingering[0];
-    let sweep = || Command::Sweep(revoq_shard::Sweep { tenant: "t", filter, until });
+    let sweep = || Command::Sweep(revoq_message_log::Sweep { tenant: "t", filter, until });
     assert_eq!([rig.lead(sweep()), rig.lead(sweep())], [Outcome::More, Outcome::Done]);
     assert_eq!(rig.sums().queued, 0);
 }

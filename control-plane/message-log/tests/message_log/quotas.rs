@@ -1,12 +1,12 @@
 //! Quotas: who pays when storage is full, and how the limits are derived.
 
 use revoq_credentials::settings::quota::{Overflow, QuotaSettings};
-use revoq_mqtt::QoS;
-use revoq_shard::query::{self, Consumer, Drops, STALLED_AFTER_MS, Sums};
-use revoq_shard::quota::{DiskSpace, MESSAGE_OVERHEAD};
-use revoq_shard::{
+use revoq_message_log::query::{self, Consumer, Drops, STALLED_AFTER_MS, Sums};
+use revoq_message_log::quota::{DiskSpace, MESSAGE_OVERHEAD};
+use revoq_message_log::{
     Claim, Command, Effect, Fetch, Outcome, Position, Publish, Quotas, Rule, Session, Stands, Subscribe,
 };
+use revoq_mqtt::QoS;
 
 use crate::random::Random;
 use crate::rig::*;

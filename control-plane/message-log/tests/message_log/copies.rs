@@ -3,11 +3,11 @@
 use std::cell::Cell;
 
 use revoq_credentials::settings::quota::Overflow;
-use revoq_mqtt::QoS;
-use revoq_rows::{ReadError, Reader, Rows};
-use revoq_shard::{
+use revoq_message_log::{
     Command, Discard, Effect, Fetch, Position, Rule, Session, Share, Stands, Subscribe, apply,
 };
+use revoq_mqtt::QoS;
+use revoq_rows::{ReadError, Reader, Rows};
 
 use crate::quotas::quotas;
 use crate::rig::*;

@@ -1,8 +1,8 @@
 //! Administrative queries and deletion of sessions and retained messages.
 
+use revoq_message_log::query::{Backlog, Subscribed};
+use revoq_message_log::{Claim, Client, Command, Discard, Effect, Outcome, Position, query};
 use revoq_mqtt::QoS;
-use revoq_shard::query::{Backlog, Subscribed};
-use revoq_shard::{Claim, Client, Command, Discard, Effect, Outcome, Position, query};
 
 use crate::rig::*;
 

@@ -1,7 +1,7 @@
 //! QoS 2, in both directions.
 
+use revoq_message_log::{Command, Exchange, Outcome, Position, Publish, Session, query};
 use revoq_mqtt::QoS;
-use revoq_shard::{Command, Exchange, Outcome, Position, Publish, Session, query};
 
 use crate::rig::*;
 

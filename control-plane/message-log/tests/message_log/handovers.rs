@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use revoq_message_log::leader::Desk;
+use revoq_message_log::{Claim, Command, Down, Items, Outcome, Position, Rule, WillDecision, query};
 use revoq_mqtt::QoS;
-use revoq_shard::leader::Desk;
-use revoq_shard::{Claim, Command, Down, Items, Outcome, Position, Rule, WillDecision, query};
 
 use crate::rig::*;
 
@@ -24,7 +24,7 @@ impl Leader {
     }
 
     /// Applies a command from a process.
-    fn take(&mut self, from: revoq_shard::Process, number: u64, command: Command<'_>) {
+    fn take(&mut self, from: revoq_message_log::Process, number: u64, command: Command<'_>) {
         let entry = self.rig.entry(&[(Some(from), number, &encoded(&[command]))]);
         let effects = self.rig.apply(&entry);
         self.desk.handle_applied(self.now, self.rig.index, &effects);
@@ -67,7 +67,7 @@ impl Leader {
         self.take(A, 1, Command::Claim(claim("c")));
         let claim_there = Position::new(self.rig.index, 0);
         self.take(B, 1, Command::Claim(claim("c")));
-        let session = revoq_shard::Session { tenant: "t", number: claim_there, claim: claim_there };
+        let session = revoq_message_log::Session { tenant: "t", number: claim_there, claim: claim_there };
         Command::Detach(detach(client("c"), &session))
     }
 }

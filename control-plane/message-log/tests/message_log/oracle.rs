@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use revoq_message::{Epoch, Message, SubscriptionTerms, Tick};
-use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
-use revoq_shard::{
+use revoq_message_log::{
     Claim, Client, Command, Detach, Effect, Exchange, Fingerprint, Outcome, Position, Process, Publish, Rule,
     Session, Subscribe,
 };
+use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
 
 use crate::rig::decoded;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::Decode;
+use revoq_message_log::quota::MESSAGE_OVERHEAD;
+use revoq_message_log::{Fingerprint, Position, Process, query};
 use revoq_rows::{MemoryStore, decode_row};
-use revoq_shard::quota::MESSAGE_OVERHEAD;
-use revoq_shard::{Fingerprint, Position, Process, query};
 
 /// The fields of a session that other rows duplicate.
 #[derive(Decode)]

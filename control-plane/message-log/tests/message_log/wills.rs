@@ -1,11 +1,11 @@
 //! Wills with `Rule::AuthorizeWills` enabled.
 
-use revoq_mqtt::QoS;
-use revoq_shard::query::{Author, PendingWill};
-use revoq_shard::{
+use revoq_message_log::query::{Author, PendingWill};
+use revoq_message_log::{
     Claim, Command, Detach, Discard, Fingerprint, Outcome, Position, Purge, Rule, Session, WILLS_MAX,
     WillCheck, WillDecision, query,
 };
+use revoq_mqtt::QoS;
 
 use crate::rig::*;
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use revoq_mqtt::QoS;
-use revoq_shard::{
+use revoq_message_log::{
     Claim, Command, Effect, Exchange, Outcome, Position, Publish, Rule, Session, Share, Subscribe, query,
 };
+use revoq_mqtt::QoS;
 
 use crate::random::Random;
 use crate::rig::*;

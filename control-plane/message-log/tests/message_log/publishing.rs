@@ -1,7 +1,7 @@
 //! Publishing messages to the queues of filters.
 
+use revoq_message_log::{Command, Effect, Outcome, Position, Publish};
 use revoq_mqtt::QoS;
-use revoq_shard::{Command, Effect, Outcome, Position, Publish};
 
 use crate::rig::*;
 

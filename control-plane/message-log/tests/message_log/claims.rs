@@ -1,7 +1,9 @@
 //! Client ID ownership.
 
+use revoq_message_log::{
+    Claim, Client, Command, Detach, Effect, Exchange, Outcome, Position, Session, query,
+};
 use revoq_mqtt::QoS;
-use revoq_shard::{Claim, Client, Command, Detach, Effect, Exchange, Outcome, Position, Session, query};
 
 use crate::rig::*;
 
@@ -81,7 +83,7 @@ fn an_earlier_holder_changes_nothing() {
     let one = rig.waiting(&after)[0].position;
     let (words, terms) = (message("a", QoS::AtLeastOnce, true, "late"), terms(QoS::AtLeastOnce));
     let publish = |packet_id| {
-        Command::Publish(revoq_shard::Publish {
+        Command::Publish(revoq_message_log::Publish {
             tenant: "t",
             session: Some(before),
             packet_id,
@@ -89,7 +91,7 @@ fn an_earlier_holder_changes_nothing() {
             groups: Vec::new(),
         })
     };
-    let subscribe = revoq_shard::Subscribe { session: before, filter: "b", terms: &terms, group: None };
+    let subscribe = revoq_message_log::Subscribe { session: before, filter: "b", terms: &terms, group: None };
     rig.finish(after, Position::START, &[]);
     let rows = rig.store.clone();
     for command in [

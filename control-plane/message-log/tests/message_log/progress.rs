@@ -1,7 +1,7 @@
 //! Session progress, and the resulting removal of queued messages.
 
+use revoq_message_log::{Command, Position, query};
 use revoq_mqtt::QoS;
-use revoq_shard::{Command, Position, query};
 
 use crate::rig::*;
 
@@ -62,7 +62,7 @@ fn a_queue_without_subscribers_is_emptied() {
     let first = rig.waiting(&session)[0].position;
     rig.ask(A, Command::Unsubscribe { session, filter: "a" });
     // This sweep was proposed while the filter still had a subscriber.
-    rig.lead(Command::Sweep(revoq_shard::Sweep { tenant: "t", filter, until: first }));
+    rig.lead(Command::Sweep(revoq_message_log::Sweep { tenant: "t", filter, until: first }));
     rig.sweep("t");
     assert_eq!(rig.read(&session), "0 1 2", "the other queue has them");
     rig.ask(A, Command::Unsubscribe { session, filter: "+" });

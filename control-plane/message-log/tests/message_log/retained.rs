@@ -1,7 +1,7 @@
 //! Retained messages.
 
+use revoq_message_log::{Command, Fetch, Outcome, Position, Session, Stands, query};
 use revoq_mqtt::{QoS, Topic, TopicFilter, matches};
-use revoq_shard::{Command, Fetch, Outcome, Position, Session, Stands, query};
 
 use crate::rig::*;
 
@@ -49,7 +49,7 @@ fn a_message_without_room_takes_out_the_one_before() {
     rig.limits.retained_bytes = rig.sums().retained_bytes;
     retain(&mut rig, "a", "22");
     assert_eq!((rig.sums().retained, rig.sums().dropped), (1, 1));
-    rig.limits = revoq_shard::Limits { retained_messages: 1, ..PLENTY };
+    rig.limits = revoq_message_log::Limits { retained_messages: 1, ..PLENTY };
     retain(&mut rig, "b", "333");
     retain(&mut rig, "c", "1");
     assert_eq!((rig.sums().retained, rig.sums().dropped), (1, 2));
