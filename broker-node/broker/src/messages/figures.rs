@@ -90,7 +90,7 @@ fn tell(space: &Space, uptime: Duration, stored: Option<&Counts>) {
         ]
     });
     for (name, value) in always.into_iter().chain(of_log) {
-        let topic: Topic = format!("$SYS/broker/{name}").parse().expect("names are fixed, and legal");
+        let topic: Topic = format!("$SYS/broker/{name}").parse().expect("the names are valid topics");
         space.announce(&Arc::new(message(topic, value)));
     }
 }

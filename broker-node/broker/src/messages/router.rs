@@ -1,4 +1,4 @@
-//! Maps each tenant to its topic space.
+//! Maps each tenant to its [`TenantRouter`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use super::taps::Taps;
 use crate::config::Limits;
 use crate::metrics::Metrics;
 
-/// The topic spaces of all tenants. Every publish and every subscription change on this node goes through one
-/// of them.
+/// The routers of all tenants. Every publish and every subscription change on this node goes through one of
+/// them.
 pub(crate) struct Router {
     spaces: RwLock<HashMap<TenantName, Arc<Space>>>,
     /// The strategy for all shared subscriptions.
@@ -39,7 +39,7 @@ impl Router {
         Router { spaces: RwLock::default(), strategy, new_retained, delivering }
     }
 
-    /// Returns a tenant's topic space, creating it if needed. Every tenant that has had a client has one.
+    /// Returns a tenant's router, creating it if needed. Every tenant that has had a client has one.
     pub(crate) fn space(&self, tenant: &TenantName) -> Arc<Space> {
         if let Some(space) = self.spaces.read().get(tenant) {
             return space.clone();

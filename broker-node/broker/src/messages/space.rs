@@ -26,13 +26,13 @@ thread_local! {
     static MATCHES: RefCell<Vec<(usize, SubscriptionTerms)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// One tenant's topic space, with its subscriptions.
+/// Holds one tenant's subscriptions and routes its messages.
 pub(crate) struct Space {
     name: SpaceName,
     inner: RwLock<Inner>,
     pub(crate) retained: Box<dyn RetainedStore>,
     pub(crate) figures: Figures,
-    /// Shared by all spaces.
+    /// Shared by all tenants.
     delivering: Arc<Delivering>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Published {
 /// Identifies the publisher of a message.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Publisher {
-    /// Its slot, if it has any subscriptions.
+    /// The publisher's slot, if it has any subscriptions.
     pub(crate) target: Option<usize>,
     /// [`Draw::publisher`].
     pub(crate) key: u64,
@@ -68,7 +68,7 @@ enum Target {
     Away(Mutex<Box<SessionState>>),
 }
 
-/// The limits and dependencies that all spaces need to deliver messages.
+/// The limits and dependencies that all tenant routers need to deliver messages.
 pub(super) struct Delivering {
     /// The maximum number of messages in one client's mailbox.
     mailbox_messages_max: usize,
@@ -126,7 +126,7 @@ impl Space {
         self.inner.write().targets.insert(Target::Here(entry.clone()))
     }
 
-    /// Like [`Space::enter`], for a connection whose session is in the message log.
+    /// Like [`TenantRouter::add_connection`], for a connection whose session is in the message log.
     pub(crate) fn enter_kept(&self, entry: &Arc<Entry>) -> usize {
         self.inner.write().targets.insert(Target::Kept(entry.clone()))
     }
@@ -225,9 +225,10 @@ impl Space {
         self.delivering.mesh.kept_groups(&self.name, message, Draw { publisher, random: rand::random() })
     }
 
-    /// Like [`Space::publish`], for a message that the message log has or does not need. The log retains it,
-    /// and delivers it to persistent sessions and to the shared subscriptions in `logged`. `position` is its
-    /// log position if it is retained, and otherwise [`Position::START`].
+    /// Like [`TenantRouter::publish`], but does not retain the message on this node. If the message was
+    /// submitted to the message log, the log retains it, and delivers it to persistent sessions and to the
+    /// shared subscriptions in `log_groups`. `position` is its log position if it is retained there, and
+    /// otherwise [`Position::START`].
     pub(crate) fn publish_logged(
         &self,
         (message, position): (&Arc<Message>, Position),
@@ -364,8 +365,8 @@ impl Space {
         inner.table.len() + inner.shared.members()
     }
 
-    /// Delivers one copy to each group that matches `is_meant`: to the member that the strategy selects, or
-    /// the next one with room. An offline member is used only if no other accepts. Returns the number of
+    /// Delivers one copy to each group that matches `is_selected`: to the member that the strategy selects,
+    /// or the next one with room. An offline member is used only if no other accepts. Returns the number of
     /// groups that accepted.
     fn share(
         &self,
@@ -380,7 +381,7 @@ impl Space {
         inner.shared.offer(message.topic(), draw, is_meant, self.takes(inner, message, None)) as u64
     }
 
-    /// Like `share`, for one group. Returns `false` if no local member accepts the message.
+    /// Like `deliver_to_groups`, for one group. Returns `false` if no local member accepts the message.
     fn share_with(
         &self,
         inner: &Inner,

@@ -1,4 +1,4 @@
-//! One client's subscriptions, and its slot in its tenant's topic space.
+//! One client's subscriptions, and its slot in its tenant's router.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -129,7 +129,7 @@ impl Subscriptions {
         self.held.take()
     }
 
-    /// The topic space of the client's tenant.
+    /// The router of the client's tenant.
     pub(crate) fn space(&self) -> &Arc<Space> {
         &self.space
     }
@@ -269,7 +269,7 @@ impl Subscriptions {
         self.filters.iter().any(|(filter, terms)| names.is_called_below(filter, terms.is_mapped, levels))
     }
 
-    /// Gives up a message that the client may no longer receive. If it came through a shared subscription,
+    /// Abandons a message that the client may no longer receive. If it came through a shared subscription,
     /// another member gets it.
     pub(crate) fn give_up(&self, delivery: &Delivery) {
         if delivery.is_transferable() {
@@ -293,12 +293,13 @@ impl Subscriptions {
         }
     }
 
-    /// Whether locally stored retained messages may remain to be read for a stream that `flows`.
+    /// Whether locally stored retained messages may remain to be read for a stream that `is_ready`.
     pub(crate) fn awaits_retained(&self, mut flows: impl FnMut(StreamId) -> bool) -> bool {
         self.cursors.iter().any(|cursor| !cursor.is_logged && flows(cursor.stream()))
     }
 
-    /// Reads up to a page of retained messages for a stream that `flows`. Returns `false` if there are none.
+    /// Reads up to a page of retained messages for a stream that `is_ready`. Returns `false` if there are
+    /// none.
     pub(crate) fn read_retained(
         &mut self,
         now: Tick,
@@ -316,7 +317,7 @@ impl Subscriptions {
         true
     }
 
-    /// Returns the next cursor into the message log's retained messages, for a stream that `flows`.
+    /// Returns the next cursor into the message log's retained messages, for a stream that `is_ready`.
     pub(crate) fn next_logged(&self, mut flows: impl FnMut(StreamId) -> bool) -> Option<&Cursor> {
         self.cursors.iter().find(|cursor| cursor.is_logged && flows(cursor.stream()))
     }

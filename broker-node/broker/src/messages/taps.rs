@@ -1,8 +1,8 @@
 //! Copies of the messages published on this node, for administrators who watch them.
 //!
-//! Messages are copied on arrival, so they need no subscriber and no other node is involved. A [`Tap`] has a
-//! budget that lasts until it is refilled, and counts the messages that it skips, so a flood costs its
-//! publishers almost nothing.
+//! Messages are copied on arrival, so they need no subscriber and no other node is involved. A
+//! [`MessageTap`] has a budget that lasts until it is refilled, and counts the messages that it skips, so a
+//! flood costs its publishers almost nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tap_takes_what_it_is_for_and_nothing_of_other_tenants() {
+    fn a_tap_copies_only_matching_messages_of_its_tenant() {
         let taps = Arc::new(Taps::default());
         let (acme, other) = (tenant("acme"), tenant("other"));
         let pump = Principal {
@@ -243,11 +243,11 @@ mod tests {
         drop(of_topics);
         assert_eq!(taps.len(), 1);
         drop(of_device);
-        assert_eq!(taps.len(), 0, "a PUBLISH looks no further");
+        assert_eq!(taps.len(), 0, "with no open tap, a PUBLISH reads only the count");
     }
 
     #[test]
-    fn a_flood_is_cut_by_number_and_by_bytes_and_counted() {
+    fn messages_beyond_the_count_or_byte_budget_are_skipped_and_counted() {
         let taps = Arc::new(Taps::default());
         let acme = tenant("acme");
         let mut opened = taps.open(acme.clone(), topics("#"));
@@ -263,7 +263,7 @@ mod tests {
         let shown = PAYLOAD_BYTES_SHOWN + 1;
         assert_eq!(flood(10 * shown, 20), (BYTES_MAX / shown, 20 - (BYTES_MAX / shown) as u64));
         let others: Vec<_> = (1..16).map(|_| taps.open(acme.clone(), topics("of/others"))).collect();
-        assert_eq!(flood(shown, 20).0, ALL_BYTES_MAX / 16 / shown, "all together have so much");
+        assert_eq!(flood(shown, 20).0, ALL_BYTES_MAX / 16 / shown, "all taps share one byte budget");
         drop(others);
         assert_eq!(flood(1, 1), (1, 0));
     }

@@ -68,7 +68,7 @@ struct Links {
     stop: CancellationToken,
 }
 
-/// The dependencies of a [`Gateway`].
+/// The dependencies of a [`MeshGateway`].
 pub(crate) struct Parts {
     pub(crate) mesh: Arc<Mesh>,
     pub(crate) inbound: Arc<dyn Inbound>,
@@ -145,7 +145,7 @@ impl Links {
         let mut client = MeshClient::new(channel).max_decoding_message_size(FRAME_MAX);
         let stream = peer.begin();
         let opened = timeout(CONNECT_TIMEOUT, client.link(self.say(peer, stream))).await;
-        let frames = opened.map_err(|_| Status::unavailable("it does not answer"))??.into_inner();
+        let frames = opened.map_err(|_| Status::unavailable("the peer did not respond"))??.into_inner();
         Ok((stream, frames))
     }
 
@@ -217,7 +217,7 @@ impl Missed {
         } else if since.elapsed() < MISSED_AFTER {
             tracing::debug!(%name, address, reason, "no link yet");
         } else {
-            tracing::warn!(%name, address, reason, "no link to another broker node: messages to its clients wait");
+            tracing::warn!(%name, address, reason, "no link to another broker node: its messages are queued");
             self.is_logged = true;
         }
     }
@@ -278,7 +278,7 @@ async fn shake_hands(
             Ok((socket, _)) if open_files::admits(OpenFiles::Cluster, &socket) => socket,
             Ok(_) => continue,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept other broker nodes");
+                tracing::warn!(%error, "cannot accept connections from other broker nodes");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -291,7 +291,7 @@ async fn shake_hands(
                 // The send fails only when the node is shutting down.
                 Ok(Ok(stream)) => _ = ready.send(Ok(stream)).await,
                 Ok(Err(error)) => tracing::debug!(%error, "a handshake with another node failed"),
-                Err(_) => tracing::debug!("a handshake with another node took too long"),
+                Err(_) => tracing::debug!("a handshake with another node timed out"),
             }
             drop(permit);
         });
@@ -313,7 +313,7 @@ impl mesh_server::Mesh for Service {
         let leaf = certificates.as_ref().and_then(|chain| chain.first());
         let peer = leaf.and_then(|leaf| links.mesh.known(&Fingerprint::of(leaf)));
         // The peer may learn of this node before this node learns of the peer.
-        let peer = peer.ok_or_else(|| Status::unavailable("the other node does not know this one yet"))?;
+        let peer = peer.ok_or_else(|| Status::unavailable("the peer does not know the connecting node yet"))?;
         let (frames, stream) = (request.into_inner(), peer.begin());
         let outgoing = links.say(&peer, stream);
         let (links, listened) = (links.clone(), peer.clone());
@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn others_reach_a_node_where_the_operator_says_or_where_it_listens() {
+    async fn the_advertised_address_is_the_configured_one_or_the_listeners() {
         for (advertise, listener, expected) in [
             (Some("host"), "127.0.0.5:7", "host:7"),
             (Some("host:9"), "[::]:7", "host:9"),
@@ -344,7 +344,7 @@ mod tests {
         ] {
             let listener = listener.parse().expect("an address");
             let found = reached_at(advertise, listener, &["127.0.0.1:1".to_owned()]).await;
-            assert_eq!(found.expect("loopback is there"), expected, "{advertise:?}, {listener}");
+            assert_eq!(found.expect("loopback has a route"), expected, "{advertise:?}, {listener}");
         }
     }
 }

@@ -81,7 +81,7 @@ impl Mesh {
     }
 
     /// Called before the log announces the interest of persistent sessions. Until the announcement is
-    /// complete (see [`Mesh::complete_kept`]), they are assumed to want every message.
+    /// complete (see [`Mesh::complete_log_interest`]), they are assumed to want every message.
     pub(crate) fn begin_kept(&self) {
         self.others.write().begin(KEPT);
     }
@@ -106,8 +106,8 @@ impl Mesh {
         }
     }
 
-    /// The highest position recorded by [`Mesh::note_retained`]. Later reads of retained messages must be at
-    /// least this recent.
+    /// The highest position recorded by [`Mesh::record_retained`]. Later reads of retained messages must be
+    /// at least this recent.
     pub(crate) fn last_retained(&self) -> Position {
         Position(self.retained.load(Ordering::SeqCst))
     }

@@ -176,7 +176,7 @@ impl Sending {
         Some(told)
     }
 
-    /// See [`Outbox::forget`].
+    /// See [`Outbox::discard`].
     pub(super) fn forget(&mut self, is_last: bool) -> Forgotten {
         self.outbox.forget(is_last)
     }

@@ -31,7 +31,7 @@ use arc_swap::ArcSwap;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use revoq_credentials::{Fingerprint, NodeId, Peer as Listed, TenantName};
+use revoq_credentials::{Fingerprint, NodeId, Peer as PeerRecord, TenantName};
 use revoq_message::Message;
 use revoq_message_log::Position;
 use revoq_mqtt::{QoS, Topic, TopicFilter};
@@ -70,7 +70,7 @@ const ROOM_WITHIN: Duration = Duration::from_millis(250);
 /// The longest that a stopping node waits for its peers to acknowledge its last messages.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
-/// Handles what other nodes send to this one.
+/// Handles messages and refused offers from other nodes.
 pub(crate) trait Inbound: Send + Sync {
     /// Delivers a message to local clients.
     fn receive(&self, publish: Publish, from: &Arc<Peer>);
@@ -100,7 +100,7 @@ pub(crate) struct Mesh {
 /// Resolves when other nodes have caught up enough for the client to get its response.
 pub(crate) type Told = BoxFuture<'static, ()>;
 
-/// Identifies a tenant's topic space between nodes.
+/// A tenant's name, and the hash that identifies it in the interest table.
 pub(crate) struct SpaceName {
     pub(crate) name: TenantName,
     /// [`stable_hash`] of the name.
@@ -232,8 +232,8 @@ impl Mesh {
     }
 
     /// Sends a message to every peer with a matching subscriber, and to one owner of each shared subscription
-    /// except those in `logged`, which the log serves. `here` offers the message to a group's local members.
-    /// For the position, see [`Publish`].
+    /// except those in `log_groups`, which the log serves. `offer_locally` offers the message to a group's
+    /// local members. For the position, see [`ForwardedMessage`].
     pub(crate) fn publish(
         &self,
         space: &SpaceName,
@@ -322,8 +322,8 @@ impl Mesh {
         sent
     }
 
-    /// Offers a message to the next owner of its group. `here` offers it to the local members. Returns
-    /// `false` if no owner accepts it.
+    /// Offers a message to the next owner of its group. `offer_locally` offers it to the local members.
+    /// Returns `false` if no owner accepts it.
     pub(crate) fn offer_again(&self, mut offered: Offered, mut here: impl FnMut(u64) -> bool) -> bool {
         loop {
             let Some(place) = self.next_owner(&offered) else { return false };
@@ -411,11 +411,11 @@ impl Mesh {
     ) -> Result<Ack, Status> {
         let mut receiving = peer.receiving.lock();
         if !receiving.is_current(stream) {
-            return Err(Status::aborted("another stream has taken the place of this one"));
+            return Err(Status::aborted("a newer stream has replaced this one"));
         }
         // A stream may have started while the peer was being removed.
         if peer.gone.is_cancelled() {
-            return Err(Status::aborted("the node is no longer one of the cluster"));
+            return Err(Status::aborted("the peer is no longer a member of the cluster"));
         }
         let mut orphans = Vec::new();
         if let Some(hello) = &frame.hello {
@@ -438,7 +438,7 @@ impl Mesh {
         }
         if frame.interest != 0 && self.others.read().sum(peer.place) != frame.interest {
             return Err(Status::data_loss(
-                "news of subscriptions were lost; the next stream begins with all of them",
+                "subscription updates were lost; the next stream will resend all subscriptions",
             ));
         }
         drop(receiving);
@@ -510,10 +510,10 @@ impl Mesh {
     pub(crate) fn update(
         &self,
         inbound: &dyn Inbound,
-        listed: &mut dyn Iterator<Item = &Listed>,
+        listed: &mut dyn Iterator<Item = &PeerRecord>,
     ) -> Vec<Arc<Peer>> {
         let (mut all, mut new) = (Vec::clone(&self.peers.load()), Vec::new());
-        let listed: Vec<&Listed> = listed.collect();
+        let listed: Vec<&PeerRecord> = listed.collect();
         let mut gone = Vec::new();
         for peer in &mut all {
             if peer.as_ref().is_some_and(|peer| !listed.contains(&&peer.listed)) {
@@ -525,7 +525,7 @@ impl Mesh {
                 continue;
             }
             let Some(place) = free_place(&mut all) else {
-                tracing::error!(name = %one.name, "no link: there are more broker nodes than one can have links to");
+                tracing::error!(name = %one.name, "cannot link to a broker node: the limit is 254 peers");
                 break;
             };
             let peer = Arc::new(Peer::new(one.clone(), place, self.queue_bytes_max));
@@ -576,7 +576,7 @@ pub(crate) struct Sent {
     pub(crate) groups: Vec<u64>,
     /// The number of those groups whose owner is this node.
     pub(crate) taken: u64,
-    /// See [`Published::room`](super::space::Published::room).
+    /// See [`PublishOutcome::room`](super::tenant_router::PublishOutcome::room).
     pub(crate) room: Option<Told>,
     /// Offers that did not fit in their owner's queue and must be offered again.
     pub(crate) refused: Vec<Offered>,

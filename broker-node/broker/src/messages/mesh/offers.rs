@@ -1,4 +1,4 @@
-//! Tracks QoS 1 and 2 messages offered to shared subscriptions on other nodes, until a client there has them.
+//! Tracks QoS 1 and 2 messages offered to shared subscriptions on other nodes, until a client has them.
 //!
 //! A member may leave before it acknowledges a message, and a node may fail before it reports the outcome.
 //! The message is then offered to the next owner of the group.
@@ -43,7 +43,7 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    /// Records an offer to the last node in `offered.asked`.
+    /// Records an offer to the last node in `offered.tried`.
     pub(super) fn add(&mut self, offered: Offered) -> Offer {
         let (group, publisher) = (offered.group, offered.publisher);
         let mut id = OfferId::default();

@@ -57,11 +57,11 @@ pub(crate) struct Offer {
     pub(crate) group: u64,
     /// [`Draw::publisher`](revoq_routing::Draw::publisher).
     pub(crate) publisher: u64,
-    /// Echoed in the [`Item::Settled`] response.
+    /// Echoed in the [`MeshItem::Settled`] response.
     pub(crate) id: OfferId,
 }
 
-/// A summary of what was queued for a process that has gone.
+/// A summary of the items that were queued for a peer process that has exited.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Forgotten {
     /// The number of discarded messages for non-shared subscriptions, by QoS.
@@ -75,7 +75,7 @@ pub(super) struct Forgotten {
 pub(super) struct Full;
 
 /// An ordered queue of items with increasing numbers. Items stay until the peer acknowledges them, so a new
-/// stream resumes where the previous one broke off.
+/// stream resumes where the previous one ended.
 ///
 /// Items are stored encoded, in batches, because a message would keep alive the whole read buffer that it
 /// arrived in.
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_stream_goes_on_where_the_one_before_broke_off_but_for_news() {
+    fn a_new_stream_resends_unacknowledged_messages_but_not_notices() {
         let key = FilterKey::new(1, &"a/b".parse().expect("a filter"));
         let notice = Notice::Filter { key, was: Wants::NOTHING, wants: Wants::EVERYTHING };
         let (mut outbox, one) = (Outbox::new(1_000), |n: u8| Some(Bytes::from(vec![n])));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_qos_0_leave_half_of_the_room_to_others_and_are_counted_when_lost() {
+    fn qos_0_may_use_half_of_the_queue_and_discarded_messages_are_counted() {
         let bytes_max = 1024 * 1024;
         let mut outbox = Outbox::new(bytes_max);
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {

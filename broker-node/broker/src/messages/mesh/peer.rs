@@ -1,9 +1,9 @@
-//! The state of one peer: its address, its send queue, and what has been received from it.
+//! The state of one peer: its address, its send queue and its receive state.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use revoq_credentials::Peer as Listed;
+use revoq_credentials::Peer as PeerRecord;
 use revoq_proto::v1::mesh_frame::Hello;
 use tokio_util::sync::CancellationToken;
 
@@ -20,7 +20,7 @@ pub(super) type Incarnation = [u8; 16];
 #[derive(Debug)]
 pub(crate) struct Peer {
     /// The control plane's record of the node.
-    pub(super) listed: Listed,
+    pub(super) listed: PeerRecord,
     /// Its slot in the interest table.
     pub(super) place: u8,
     /// Our incarnation for this peer.
@@ -44,7 +44,7 @@ pub(super) struct Receiving {
 }
 
 impl Peer {
-    pub(super) fn new(listed: Listed, place: u8, queue_bytes_max: usize) -> Peer {
+    pub(super) fn new(listed: PeerRecord, place: u8, queue_bytes_max: usize) -> Peer {
         Peer {
             listed,
             place,
@@ -90,10 +90,10 @@ impl Receiving {
     /// yet.
     pub(super) fn greet(&mut self, hello: &Hello) -> Result<bool, &'static str> {
         if hello.version != VERSION {
-            return Err("it speaks another version");
+            return Err("the peer uses an unsupported version of the mesh protocol");
         }
         let process =
-            Incarnation::try_from(&hello.incarnation[..]).map_err(|_| "its hello names no process")?;
+            Incarnation::try_from(&hello.incarnation[..]).map_err(|_| "invalid incarnation in hello")?;
         let is_new = self.process.is_none_or(|(known, _)| known != process);
         if is_new {
             self.process = Some((process, 0));

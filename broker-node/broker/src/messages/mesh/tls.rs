@@ -95,13 +95,13 @@ impl<F: Fn(&Fingerprint) -> bool> ByFingerprint<F> {
 
 impl<F> std::fmt::Debug for ByFingerprint<F> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ByFingerprint")
+        f.write_str("FingerprintVerifier")
     }
 }
 
 /// Only TLS 1.3 is supported.
 fn no_tls12<T>() -> Result<T, Error> {
-    Err(Error::General("TLS 1.2 is not spoken between broker nodes".to_owned()))
+    Err(Error::General("TLS 1.2 is not supported between broker nodes".to_owned()))
 }
 
 impl<F: Fn(&Fingerprint) -> bool + Send + Sync> ServerCertVerifier for ByFingerprint<F> {

@@ -36,13 +36,13 @@ const OFFER_SIZE: usize = 24;
 /// An error in decoding items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
-    #[error("items end within one")]
+    #[error("a mesh frame ends in the middle of an item")]
     CutShort,
-    #[error("an item of kind {0}, which is none")]
+    #[error("a mesh frame has an item of unknown kind {0}")]
     Kind(u8),
-    #[error("a tenant that cannot be one, or a message without one")]
+    #[error("a mesh frame has an invalid tenant name, or a message without a tenant")]
     Tenant,
-    #[error("a message that cannot be read")]
+    #[error("a mesh frame has a message that cannot be decoded")]
     Message,
 }
 
@@ -93,7 +93,7 @@ impl Writer {
             self.items.put_u64(offer.publisher);
             self.items.put_u64(offer.id.0);
         }
-        self.items.put_u32(u32::try_from(length).expect("no packet is longer"));
+        self.items.put_u32(u32::try_from(length).expect("a message is smaller than 4 GiB"));
         message.encode(epoch, &mut self.items);
     }
 
@@ -110,12 +110,12 @@ impl Writer {
 
 fn put_short(kind: u8, bytes: &[u8], out: &mut BytesMut) {
     out.put_u8(kind);
-    out.put_u8(u8::try_from(bytes.len()).expect("names have fewer bytes"));
+    out.put_u8(u8::try_from(bytes.len()).expect("a tenant name is shorter than 256 bytes"));
     out.put_slice(bytes);
 }
 
 fn count(offers: &[Offer]) -> u8 {
-    u8::try_from(offers.len()).expect("whoever makes them sees to that")
+    u8::try_from(offers.len()).expect("a message has at most OFFERS_MAX offers")
 }
 
 /// Encodes one interest notice.

@@ -124,7 +124,7 @@ mod tests {
         let (mut cursor, mut found) = (cursor(filter), Vec::new());
         while store.read(&mut cursor, now, 2, &mut found) {}
         let show = |delivery: &Delivery| {
-            assert_eq!(delivery.qos(), QoS::AtLeastOnce, "the lower of published and granted");
+            assert_eq!(delivery.qos(), QoS::AtLeastOnce, "the lower of the published and the granted QoS");
             format!("{} {:?}", delivery.message().topic(), delivery.message().payload())
         };
         found.iter().map(show).collect()
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_takes_what_was_there_with_it() {
+    fn a_message_that_does_not_fit_still_deletes_the_previous_one() {
         let limits = Limits { retained_messages_max: 2, retained_bytes_max: 10, ..Limits::default() };
         let (store, mut refused) = (MemoryStore::new(&limits), 0);
         for (topic, payload) in [("a", "1"), ("b", "1"), ("c", "1"), ("a", "23456789"), ("d", "2345678")] {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_expired_is_gone() {
+    fn expired_messages_are_removed_when_read() {
         let store = MemoryStore::new(&Limits::default());
         assert!(store.keep(&message("a", "1", Some(1))) && store.keep(&message("b", "2", None)));
         assert_eq!(all(&store, "#", Tick(900)).len(), 2);

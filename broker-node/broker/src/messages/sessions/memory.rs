@@ -32,7 +32,8 @@ const DUE_WAIT_MAX: Duration = Duration::from_secs(1);
 type Key = (TenantName, Option<DeviceName>, ClientId);
 type ByFingerprint = Mutex<HashMap<Fingerprint, HashSet<Key>>>;
 
-/// Client ids by tenant, sharded, with a separately sharded index of sessions by credential.
+/// Client ids and offline sessions, with an index by credential. Both are partitioned to reduce lock
+/// contention.
 pub(crate) struct MemoryStore {
     hasher: RandomState,
     shards: [Mutex<Shard>; SHARDS],
@@ -71,7 +72,7 @@ enum Attempt {
 }
 
 impl MemoryStore {
-    /// Creates a store for at most `away_max` offline sessions.
+    /// Creates a store for at most `offline_max` offline sessions.
     pub(crate) fn new(away_max: usize) -> MemoryStore {
         MemoryStore {
             hasher: RandomState::new(),
@@ -100,8 +101,8 @@ impl MemoryStore {
         }
     }
 
-    /// Cuts a connection of the same device that started while sessions were stored locally. It must close
-    /// first.
+    /// Cuts a connection of the same device that started while sessions were stored locally. That
+    /// connection must close before the claim proceeds.
     fn oust(&self, entry: &Arc<Entry>) -> Option<Attempt> {
         if entry.keeping == Keeping::Node || entry.principal.device.is_none() {
             return None;
@@ -144,7 +145,7 @@ impl MemoryStore {
         }
     }
 
-    /// Removes an offline session if `ends` returns `true` for it.
+    /// Removes an offline session if `should_end` returns `true` for it.
     fn take(&self, key: &Key, ends: impl Fn(&Away) -> bool) -> Option<Away> {
         let mut shard = self.shard(key).lock();
         let Some(Holder::Away(away)) = shard.holders.get(key) else { return None };
@@ -194,7 +195,7 @@ impl MemoryStore {
         for shard in &self.shards {
             let mut shard = shard.lock();
             while shard.due.first().is_some_and(|(at, _)| *at <= now) {
-                let (_, key) = shard.due.pop_first().expect("it is there");
+                let (_, key) = shard.due.pop_first().expect("the set is not empty");
                 due.extend(self.act(&mut shard, key, now));
             }
             next = next.min(shard.due.first().map_or(u64::MAX, |(at, _)| *at));

@@ -160,12 +160,12 @@ impl Sessions {
     }
 
     /// Ends the offline sessions whose credential is permanently invalid. Checks one credential, or all if
-    /// `of` is `None`.
+    /// `credential` is `None`.
     pub(crate) fn discard(&self, of: Option<&Fingerprint>) {
         let revision = self.view.load().revision().0;
         for away in self.store.discard(of, &|principal| self.ends(principal)) {
             let tenant = &away.principal.tenant;
-            tracing::info!(%tenant, revision, "the session of a revoked client is discarded");
+            tracing::info!(%tenant, revision, "discarded the session of a revoked client");
             away.end(&self.wills);
         }
     }
@@ -189,7 +189,7 @@ impl Sessions {
         }
     }
 
-    /// Counts the offline sessions that match `is_meant`, for one credential or for all.
+    /// Counts the offline sessions that match `is_selected`, for one credential or for all.
     pub(crate) fn count(&self, of: Option<&Fingerprint>, is_meant: &dyn Fn(&Away) -> bool) -> Waiting {
         self.store.count(of, is_meant)
     }
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends_with_its_credentials_unless_others_have_replaced_them() {
+    fn a_session_ends_when_its_credential_is_revoked_but_not_when_it_is_superseded() {
         let authority = Authority::new("devices");
         let authority = |state| authority.change("devices", state, true);
         let superseded = || denied(CERTIFICATE, State::Revoked, Some(RevocationReason::Superseded));

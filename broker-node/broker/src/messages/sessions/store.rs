@@ -12,7 +12,7 @@ use crate::access::Entry;
 use crate::messages::Subscriptions;
 
 /// Tracks client id claims and stores offline sessions. For sessions in the message log, see
-/// [`shard`](crate::messages::shard).
+/// [`log_client`](crate::messages::log_client).
 pub(crate) trait SessionStore: Send + Sync {
     /// Assigns the client id to a registered connection. The previous holder is cut, and has closed when this
     /// returns, so everything that it sent precedes the new connection's packets. The existing session ends
@@ -26,10 +26,10 @@ pub(crate) trait SessionStore: Send + Sync {
     /// Releases the client id, unless another connection has claimed it since.
     fn release(&self, entry: &Arc<Entry>);
 
-    /// Removes and returns the sessions whose principal matches `ends`, for one credential or for all.
+    /// Removes and returns the sessions whose principal matches `should_end`, for one credential or for all.
     fn discard(&self, of: Option<&Fingerprint>, ends: &dyn Fn(&Principal) -> bool) -> Vec<Away>;
 
-    /// Counts the offline sessions that match `is_meant`, for one credential or for all.
+    /// Counts the offline sessions that match `is_selected`, for one credential or for all.
     fn count(&self, of: Option<&Fingerprint>, is_meant: &dyn Fn(&Away) -> bool) -> Waiting;
 
     /// Waits until a will or an expiry is due, and takes it. Only one task may call this.

@@ -1,7 +1,7 @@
 //! Authorizes wills when they fire on this node.
 //!
 //! The view decides, as it does for a PUBLISH. A fence completes without this node only after its lease and
-//! grace have run out, so until then the view is no older than any completed fence.
+//! grace period have expired, so until then the view is no older than any completed fence.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -22,7 +22,7 @@ use super::reading::{Resumed, Subscribed};
 use super::{Follower, Generation, Logged, Shard, Then, Waiter};
 use crate::access::{Entry, Shut};
 
-/// A client without a persistent session waits for its claim for the lease duration divided by this.
+/// The claim timeout of a client without a persistent session is the lease duration divided by this value.
 const BRIEF_PART: u32 = 10;
 /// The maximum total size of the topics in one command, in bytes, unless a single topic is larger.
 const FETCHED_BYTES: usize = 512 * 1024;
@@ -135,9 +135,9 @@ impl Shard {
         }
     }
 
-    /// Reclaims client ids on a new stream. `held` lists the claims up to `until` that the log still
-    /// considers valid. The others were either taken over, or this node was silent for so long that their
-    /// clients count as offline. Those clients continue unless another connection has claimed the id
+    /// Reclaims client ids on a new stream. `valid_claims` lists the claims up to `until` that the log
+    /// still considers valid. The others were either taken over, or this node was silent for so long that
+    /// their clients count as offline. Those clients continue unless another connection has claimed the id
     /// meanwhile.
     pub(super) fn claim_back(self: &Arc<Shard>, held: &HashSet<Position>, until: Position) {
         let lost = self.talk.lock().claimed(|claim| claim <= until && !held.contains(&claim));
@@ -275,7 +275,8 @@ impl Held {
         self.is_present || self.asked_s > 0
     }
 
-    /// Returns the follower if the log stores the client's queued messages and [`Held::begin`] has run.
+    /// Returns the queue reader if the log stores the client's queued messages and
+    /// [`SessionClaim::start_delivery`] has run.
     pub(crate) fn follower(&self) -> Option<&Arc<Follower>> {
         self.follower.as_ref()
     }
@@ -293,7 +294,7 @@ impl Held {
         self.shard.command_in(self.generation, command)
     }
 
-    /// Like [`Held::command`], without waiting for the response.
+    /// Like [`SessionClaim::command`], without waiting for the response.
     fn tell(&self, command: &Command<'_>) {
         self.shard.submit(self.generation, command, None);
     }
@@ -362,8 +363,8 @@ impl Held {
         Some(self.command(&Command::Unsubscribe { session, filter }))
     }
 
-    /// Queues retained messages that were read for `filter` for the session, and records that reading
-    /// continues after the topic `next`.
+    /// Adds the retained messages that were read for `filter` to the session's queue, and records that
+    /// reading continues after the topic `next`.
     pub(crate) fn fetch(
         &self,
         filter: &TopicFilter,

@@ -69,7 +69,7 @@ struct Listener<'a> {
     held: HashSet<Position>,
     /// The highest index that the leader has announced.
     announced: u64,
-    /// Present until the log has shown that it is the one that earlier streams led to.
+    /// Present until a response proves that the log has not been replaced since the previous stream.
     unverified: Option<Unverified>,
 }
 
@@ -82,10 +82,12 @@ struct Renewal {
     retained: Position,
 }
 
-/// In a log that was replaced, a queue number may belong to another tenant. Pushed messages are therefore skipped
-/// until the log has applied a new command, which it does only if it has all earlier ones.
+/// The state of a stream whose log may have been replaced.
+///
+/// In a log that was replaced, a queue number may belong to another tenant. Pushed messages are therefore
+/// skipped until the log has applied a new command, which it does only if it has all earlier ones.
 struct Unverified {
-    /// The highest command number that was answered on earlier streams.
+    /// The highest command number that was acknowledged on earlier streams.
     answered: u64,
     /// The position of the last message that was skipped.
     skipped: Option<Position>,
@@ -113,7 +115,7 @@ impl Shard {
                 tracing::debug!(
                     replica = address,
                     reason = status.message(),
-                    "not served by the message log"
+                    "the replica did not serve the message log"
                 );
             }
             self.note_failure(address, status.message());
@@ -194,7 +196,7 @@ impl<'a> Listener<'a> {
         let mut client = client(replica);
         let opening = client.serve(Outgoing { shard: self.shard.clone(), stream });
         let opened = timeout(OPEN_TIMEOUT, opening).await;
-        let opened = opened.map_err(|_| Status::unavailable("no response to Serve"))??;
+        let opened = opened.map_err(|_| Status::unavailable("the replica did not open the stream in time"))??;
         let stated =
             opened.metadata().get("command-bytes-max").and_then(|max| max.to_str().ok()?.parse().ok());
         let mut frames = opened.into_inner();
@@ -249,8 +251,8 @@ impl<'a> Listener<'a> {
             if sequence == granted {
                 self.shard.freshness.grant(sent, lease_ms);
                 self.shard.note_lease();
-                // The leader has announced everything that was committed before the renewal. A later position is
-                // from a log that was replaced, and reads would wait for it forever.
+                // The leader has announced everything that was committed before the renewal. A later position
+                // is from a log that was replaced, and reads would wait for it forever.
                 if retained.index() > self.announced {
                     self.shard.mesh.rewind_retained(retained, Position::end_of(self.announced));
                 }

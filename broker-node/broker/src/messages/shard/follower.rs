@@ -72,8 +72,8 @@ impl Stored<'_> {
 }
 
 impl Follower {
-    /// Creates the follower of a new or resumed session. Everything up to `taken` has been read from the log,
-    /// as have the messages at the positions in `sent`, which were sent on an earlier connection.
+    /// Creates the reader for a new or resumed session. Everything up to `read_until` has been read from the
+    /// log, as have the messages at the positions in `sent`, which were sent on an earlier connection.
     pub(super) fn new(
         entry: Arc<Entry>,
         session: Position,
@@ -181,7 +181,7 @@ impl Follower {
         self.inflow.lock().waiting.front().map(Delivery::stream)
     }
 
-    /// Removes and returns the next delivery, if `takes` accepts it.
+    /// Removes and returns the next delivery, if `accepts` returns `true` for it.
     pub(crate) fn next_if(&self, takes: impl FnOnce(&Delivery) -> bool) -> Option<Delivery> {
         let mut inflow = self.inflow.lock();
         let delivery = inflow.waiting.pop_front_if(|delivery| takes(delivery))?;
@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_done_with_that_was_not_taken_out_of_the_log() {
+    fn the_floor_never_passes_messages_that_were_not_read_from_the_log() {
         let mut inflow = Inflow::new(Cursor::reading(Position(10)), Position(10), vec![11, 15]);
         assert_eq!(inflow.floor(), Position(10));
         inflow.unfinished.remove(&11);

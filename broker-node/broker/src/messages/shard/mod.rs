@@ -2,19 +2,19 @@
 //! and wills if the `sessions` setting selects it.
 //!
 //! ```text
-//!  connections ── commands ──▶ Talk ── one stream ──▶ the leader
-//!       ▲                                                  │
-//!       ├── responses, cuts, wills ◀───────────────────────┤
-//!       └── persistent subscriptions ◀── interest table ◀──┘
+//!  connections ── commands ──▶ LogClientState ── one stream ──▶ the leader
+//!       ▲                                                            │
+//!       ├── responses, cuts, wills ◀─────────────────────────────────┤
+//!       └── interest table ◀── persistent subscriptions ◀────────────┘
 //! ```
 //!
-//! - [`Shard::command`] submits a command and returns its result. Commands are sent to the current leader in
-//!   order, and resent until it responds.
-//! - [`Shard::is_wanted`] tells whether persistent sessions may want a message. While the node has no lease
-//!   on their interest, they are assumed to want every message.
-//! - [`Held`] is a local connection's claim on a client id in the log.
-//! - [`Follower`] is a locally connected session whose messages come from the log.
-//! - [`Outflow`] holds a client's published messages until they are routed.
+//! - [`LogClient::command`] submits a command and returns its result. Commands are sent to the current leader
+//!   in order, and resent until it responds.
+//! - [`LogClient::is_wanted`] tells whether persistent sessions may want a message. While the node has no
+//!   lease on their interest, they are assumed to want every message.
+//! - [`SessionClaim`] is a local connection's claim on a client id in the log.
+//! - [`QueueReader`] reads the messages of a locally connected session from the log.
+//! - [`PublishQueue`] holds a client's published messages until they are routed.
 
 mod claims;
 mod driver;
@@ -69,10 +69,10 @@ pub(crate) struct Shard {
     replicas: ControlChannel,
     /// The same replicas, preferring the presumed leader.
     leader: ControlChannel,
-    /// Lock order: `queues` before `talk`.
+    /// Lock order: `queues` before `state`.
     queues: Mutex<Queues>,
     talk: Mutex<Talk>,
-    /// Whether so many commands are outstanding that clients should wait. Mirrors `talk`, for lock-free
+    /// Whether so many commands are outstanding that clients should wait. Mirrors `state`, for lock-free
     /// reads.
     is_full: AtomicBool,
     /// Notified when the log is first needed.
@@ -90,7 +90,7 @@ pub(crate) struct Shard {
     metrics: Arc<Metrics>,
 }
 
-/// The dependencies of a [`Shard`].
+/// The dependencies of a [`LogClient`].
 pub(crate) struct Parts {
     pub(crate) channel: ControlChannel,
     /// This node's id.
@@ -153,7 +153,7 @@ impl Shard {
         self.command_in(None, command)
     }
 
-    /// Like [`Shard::command`], for a command that is valid only in one generation.
+    /// Like [`LogClient::command`], for a command that is valid only in one generation.
     fn command_in(&self, generation: Option<Generation>, command: &Command<'_>) -> oneshot::Receiver<Logged> {
         let (tell, told) = oneshot::channel();
         self.submit(generation, command, Some(Waiter { tell, then: Then::Nothing }));
@@ -248,7 +248,7 @@ impl Shard {
         self.freshness.permitted(clock::now()) == Permitted::Fresh && self.mesh.is_kept_known()
     }
 
-    /// Resolves when the log has responded to every command, or after `ANSWERED_WITHIN`. Used at shutdown.
+    /// Resolves when the log has responded to every command, or after `SHUTDOWN_TIMEOUT`. Used at shutdown.
     pub(crate) async fn until_answered(&self) {
         let end = Instant::now() + ANSWERED_WITHIN;
         while !self.talk.lock().is_quiet() && Instant::now() < end {

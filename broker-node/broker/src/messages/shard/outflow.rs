@@ -66,7 +66,7 @@ pub(crate) enum Verdict {
 pub(crate) enum Acknowledgement {
     /// The message is stored, if it had to be.
     Accepted(ReasonCode),
-    /// The log refused the message for good. The text is the cause, for the operator.
+    /// The log rejected the message permanently. The text is the cause, for the operator.
     Refused(ReasonCode, &'static str),
     /// Another connection has taken over the session, so nothing is sent.
     TakenOver,
@@ -81,7 +81,7 @@ impl Acknowledgement {
             Outcome::TakenOver if logged == Logged::VOID => Acknowledgement::Void,
             Outcome::TakenOver => Acknowledgement::TakenOver,
             Outcome::Full => Acknowledgement::Refused(ReasonCode::QuotaExceeded, FULL),
-            // A message that this node has encoded is valid, so it was replaced because of its size.
+            // This node encodes only valid messages, so the size is the only other cause of a rejection.
             _ => Acknowledgement::Refused(ReasonCode::ImplementationSpecificError, TOO_LARGE),
         }
     }

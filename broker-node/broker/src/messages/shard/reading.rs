@@ -22,8 +22,8 @@ use super::follower::Stored;
 use super::{Follower, Held, NotHeld, Shard};
 use crate::messages::ClusterEpoch;
 
-/// The timeout for one replica. It may wait until its state is recent enough and it has memory for the response,
-/// which may hold the largest message. HTTP/2 pings detect a dead replica sooner.
+/// The timeout for one replica. It may wait until its state is recent enough and it has memory for the
+/// response, which may hold the largest message. HTTP/2 pings detect a dead replica sooner.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for statistics. The `$SYS` topics wait for them.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -124,7 +124,7 @@ impl Held {
             at_least: 0,
             messages_max: RETAINED_PAGE,
         };
-        // In a task of its own: a connection that stops polling must not keep its turn to read.
+        // In a task of its own: a connection that stops polling must not hold a read permit.
         let read =
             AbortOnDropHandle::new(tokio::spawn(self.shard().clone().read_retained(filter.clone(), request)));
         async move {
@@ -154,7 +154,7 @@ impl Shard {
             let next = v1::ResumeRequest { messages, ..request.clone() };
             let page = self.read_session_page(next).await?;
             if page.messages.is_empty() {
-                return Err(Status::unavailable("the replica runs an earlier release, which has no pages"));
+                return Err(Status::unavailable("the replica runs an earlier release without paged reads"));
             }
             for stored in page.messages {
                 let Some((_, slot)) = omitted.pop_front() else { break };
@@ -222,7 +222,7 @@ impl Shard {
         }
     }
 
-    /// Reads a page and passes it to the follower. After a failure, the caller must retry.
+    /// Reads a page and passes it to the queue reader. After a failure, the caller must retry.
     pub(super) async fn read_page(self: Arc<Shard>, follower: Arc<Follower>, request: v1::PageRequest) {
         let Some(page) = self.pages.read(&self.replicas, request).await else {
             return tokio::time::sleep(FAILED_PAUSE).await;
@@ -251,7 +251,7 @@ impl Shard {
     }
 }
 
-/// Returns the in-flight messages that did not fit in a reply, each with its place there.
+/// Returns the in-flight messages that did not fit in a reply, each with its slot in the reply.
 fn omitted(reply: &mut v1::ResumeReply) -> VecDeque<(u64, &mut Option<v1::StoredMessage>)> {
     let slots = reply.exchanges.iter_mut().filter_map(|exchange| {
         let position = exchange.message.as_ref().filter(|stored| stored.message.is_empty())?.position;

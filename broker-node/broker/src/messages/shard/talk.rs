@@ -23,7 +23,7 @@ pub(super) struct Talk {
     incarnation: Option<[u8; 16]>,
     generation: Generation,
     line: Line,
-    /// Commands that do not fit in `line` yet.
+    /// Commands that do not fit in `commands` yet.
     waiting: VecDeque<(Vec<u8>, Option<Waiter>)>,
     /// Indexed by command number.
     waiters: HashMap<u64, Waiter>,
@@ -72,7 +72,7 @@ impl Talk {
         self.generation
     }
 
-    /// See [`Line::last_answered`].
+    /// The highest command number to which the log has responded, or 0.
     pub(super) fn last_answered(&self) -> u64 {
         self.line.last_answered()
     }
@@ -223,7 +223,7 @@ impl Talk {
         self.claims.get(&claim)
     }
 
-    /// Returns the connections whose claims match `is_meant`.
+    /// Returns the connections whose claims match `is_selected`.
     pub(super) fn claimed(&self, is_meant: impl Fn(Position) -> bool) -> Vec<(Position, Arc<Entry>)> {
         let meant = self.claims.iter().filter(|(claim, _)| is_meant(**claim));
         meant.map(|(claim, entry)| (*claim, entry.clone())).collect()

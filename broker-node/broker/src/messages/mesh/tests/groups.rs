@@ -17,7 +17,7 @@ impl Inbound for Refused {
 }
 
 /// Creates a mesh that knows of one group member on each listed node.
-fn with_members_on(listed: &[Listed]) -> (Mesh, Vec<Arc<Peer>>) {
+fn with_members_on(listed: &[PeerRecord]) -> (Mesh, Vec<Arc<Peer>>) {
     let mesh = Mesh::new(
         NodeId(1),
         Strategy::RoundRobin,
@@ -28,7 +28,7 @@ fn with_members_on(listed: &[Listed]) -> (Mesh, Vec<Arc<Peer>>) {
     let peers = mesh.update(&Refused::default(), &mut listed.iter());
     let mut theirs = OwnInterest::new(HashKeys::from([1, 2, 3, 4]));
     let filter = "$share/workers/jobs/#".parse().expect("a filter");
-    let notice = theirs.add(space().key, &filter, Wants::EVERYTHING).expect("it is new");
+    let notice = theirs.add(space().key, &filter, Wants::EVERYTHING).expect("the filter is new");
     peers.iter().for_each(|peer| assert!(mesh.others.write().apply(peer.place, &notice)));
     (mesh, peers)
 }
@@ -49,7 +49,7 @@ fn link(peer: &Peer) {
 }
 
 #[test]
-fn shared_subscriptions_go_to_a_node_with_a_link_while_there_is_one() {
+fn shared_subscriptions_prefer_linked_peers() {
     let (mesh, peers) = with_members_on(&[listed(2), listed(3)]);
     let waiting = || [0, 1].map(|peer: usize| peers[peer].sending.lock().waiting().0);
     link(&peers[1]);
@@ -57,11 +57,11 @@ fn shared_subscriptions_go_to_a_node_with_a_link_while_there_is_one() {
     assert_eq!(waiting(), [0, 10]);
     peers[1].sending.lock().end(1);
     publish(&mesh, QoS::AtLeastOnce);
-    assert_eq!(waiting(), [5, 15], "without any link they take turns");
+    assert_eq!(waiting(), [5, 15], "without any link, the peers take turns");
 }
 
 #[test]
-fn only_what_may_have_come_to_a_client_is_lost_with_its_node() {
+fn only_sent_qos_2_offers_are_lost_when_a_peer_is_removed() {
     for (qos, sent_again) in [(QoS::AtLeastOnce, 20), (QoS::ExactlyOnce, 10)] {
         let (mesh, peers) = with_members_on(&[listed(2)]);
         publish(&mesh, qos);

@@ -41,7 +41,7 @@ struct Side {
     mesh: Mesh,
     clients: Clients,
     /// The control plane's record of the other node.
-    listed: Listed,
+    listed: PeerRecord,
     /// This node's state for the other node.
     peer: Arc<Peer>,
     stream: u64,
@@ -60,7 +60,7 @@ impl Side {
         );
         let listed = listed(other);
         let clients = Clients::default();
-        let peer = mesh.update(&clients, &mut [&listed].into_iter()).pop().expect("it is new");
+        let peer = mesh.update(&clients, &mut [&listed].into_iter()).pop().expect("the peer is new");
         Side { mesh, clients, listed, peer, stream: 0, coming: VecDeque::new() }
     }
 
@@ -68,7 +68,7 @@ impl Side {
     fn give_up(&mut self) {
         self.mesh.update(&self.clients, &mut [].iter());
         let listed = &mut [&self.listed].into_iter();
-        self.peer = self.mesh.update(&self.clients, listed).pop().expect("it was forgotten");
+        self.peer = self.mesh.update(&self.clients, listed).pop().expect("the peer was removed");
     }
 
     /// Returns the next outgoing frame, if one is due.
@@ -81,7 +81,7 @@ impl Side {
     }
 
     fn hear(&self, frame: MeshFrame) {
-        self.mesh.receive(&self.clients, &self.peer, self.stream, frame).expect("nothing is wrong");
+        self.mesh.receive(&self.clients, &self.peer, self.stream, frame).expect("the frame is valid");
         self.peer.sending.lock().owe_word();
     }
 
@@ -95,7 +95,7 @@ impl Side {
         self.mesh.unsubscribe(space().key, std::iter::once((&filter, Wants::EVERYTHING)));
     }
 
-    /// Returns [`Sent::room`].
+    /// Returns [`ForwardOutcome::room`].
     fn publish(&self, topic: &str, number: u32) -> Option<Told> {
         let message = message(topic, QoS::AtLeastOnce, number.to_be_bytes().to_vec());
         let draw = Draw { publisher: 0, random: 0 };
@@ -123,8 +123,8 @@ pub(super) fn message(topic: &str, qos: QoS, payload: Vec<u8>) -> Arc<Message> {
 }
 
 /// Creates the control plane's record of a node.
-fn listed(node: u64) -> Listed {
-    Listed {
+fn listed(node: u64) -> PeerRecord {
+    PeerRecord {
         node: NodeId(node),
         name: format!("node-{node}").parse().expect("a name"),
         address: format!("node-{node}:1"),
@@ -266,7 +266,7 @@ impl Pair {
                 return;
             }
         }
-        panic!("it does not end");
+        panic!("the link did not become idle");
     }
 
     /// Whether the publishing node knows all subscriptions of the other.
@@ -274,7 +274,7 @@ impl Pair {
         self.from.mesh.others.read().sum(self.from.peer.place) == self.to.mesh.own.lock().sum()
     }
 
-    /// Returns the messages in `came` that were required to arrive.
+    /// Returns the messages in `received` that were required to arrive.
     fn awaited_of(&self, came: &[u32]) -> Vec<u32> {
         came.iter().copied().filter(|number| self.awaited.binary_search(number).is_ok()).collect()
     }
@@ -282,7 +282,7 @@ impl Pair {
 
 proptest! {
     #[test]
-    fn a_line_that_breaks_neither_loses_nor_doubles_nor_reorders(actions in vec(action(), 0..200)) {
+    fn a_broken_link_does_not_lose_duplicate_or_reorder_messages(actions in vec(action(), 0..200)) {
         let mut pair = Pair::new();
         actions.iter().for_each(|action| pair.act(action));
         pair.settle();
@@ -293,7 +293,7 @@ proptest! {
     }
 
     #[test]
-    fn a_process_that_dies_takes_no_more_along_than_is_counted(
+    fn every_message_lost_with_a_peer_process_is_counted(
         actions in vec(prop_oneof![20 => action(), 1 => Just(Action::Restart), 2 => give_up()], 0..300),
     ) {
         let mut pair = Pair::new();
@@ -308,7 +308,7 @@ proptest! {
 
 /// Frames have a size limit, so a backlog is sent in as many frames as it needs.
 #[test]
-fn what_waited_for_a_line_comes_at_once() {
+fn a_backlog_is_delivered_in_full_after_reconnecting() {
     let mut pair = Pair::new();
     for number in 1..=5_000 {
         pair.from.publish("always/1", number);
@@ -319,7 +319,7 @@ fn what_waited_for_a_line_comes_at_once() {
 }
 
 #[test]
-fn who_gives_up_a_node_and_finds_it_again_loses_nothing_of_what_follows() {
+fn no_later_message_is_lost_after_a_peer_is_removed_and_added_again() {
     let mut pair = Pair::new();
     for round in 0..2 {
         for number in 1..=5_000 {
@@ -339,7 +339,7 @@ fn who_gives_up_a_node_and_finds_it_again_loses_nothing_of_what_follows() {
 }
 
 #[tokio::test]
-async fn publishers_wait_for_a_node_that_is_behind_and_not_for_one_that_takes_nothing() {
+async fn publishers_wait_for_a_slow_peer_but_not_for_a_stalled_one() {
     let mut pair = Pair::new();
     for number in 1..=55_000 {
         pair.from.publish("always/1", number);
@@ -347,10 +347,10 @@ async fn publishers_wait_for_a_node_that_is_behind_and_not_for_one_that_takes_no
     for is_back in [false, true] {
         pair.act(&Action::Carry { is_back, leave: 1, arrive: 1 });
     }
-    let room = pair.from.publish("always/1", 55_001).expect("it took something just now");
+    let room = pair.from.publish("always/1", 55_001).expect("the peer is making progress");
     tokio::time::sleep(ROOM_WITHIN).await;
-    assert!(pair.from.publish("always/1", 55_002).is_none(), "it takes nothing");
+    assert!(pair.from.publish("always/1", 55_002).is_none(), "the peer is stalled");
     pair.settle();
-    assert!(room.now_or_never().is_some(), "it has everything");
+    assert!(room.now_or_never().is_some(), "the peer has acknowledged everything");
     assert!(pair.from.publish("always/1", 55_003).is_none(), "there is room");
 }

@@ -74,15 +74,15 @@ fn shown(item: &Item) -> String {
 
 proptest! {
     #[test]
-    fn items_survive(items in vec(item(), 0..10)) {
+    fn items_round_trip(items in vec(item(), 0..10)) {
         let read: Result<Vec<Item>, Fault> = Reader::new(written(&items), clock::now(), &ClusterEpoch::default()).collect();
-        let read = read.expect("they are whole");
+        let read = read.expect("the items are valid");
         prop_assert_eq!(Vec::from_iter(read.iter().map(shown)), Vec::from_iter(items.iter().map(shown)));
     }
 
     /// Corrupted bytes are either rejected or decoded as other items.
     #[test]
-    fn bytes_that_nobody_wrote_end_soon(
+    fn decoding_corrupted_bytes_terminates(
         items in vec(item(), 0..10),
         changes in vec((any::<Index>(), any::<u8>()), 0..5),
         end in any::<Index>(),
