@@ -1,15 +1,16 @@
-//! The log of a server process.
+//! Logging setup for the server binaries.
 
 use std::io::{IsTerminal as _, stderr};
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
-/// The filter if the operator sets none.
+/// The log filter that is used if the operator sets none.
 pub const DEFAULT_FILTER: &str = "info";
 
-/// Precedes every filter, which can override it by naming the target. openraft logs routine events, such as
-/// a request that arrives during shutdown, as errors. `revoq-consensus` logs the faults that need attention.
+/// Prepended to every filter. It silences openraft, which logs routine events (such as a request during
+/// shutdown) as errors; `revoq-consensus` logs the faults that need attention. A filter that names the
+/// `openraft` target overrides it.
 const BASE_FILTER: &str = "openraft=off";
 
 /// The log filter is not valid.
@@ -21,7 +22,7 @@ pub struct Error(ParseError);
 /// is not set.
 ///
 /// # Errors
-/// Fails if `filter` is not in the syntax of [`EnvFilter`].
+/// Fails if `filter` is not valid [`EnvFilter`] syntax.
 ///
 /// # Panics
 /// Panics if it is called twice.

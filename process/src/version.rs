@@ -1,4 +1,4 @@
-//! The git commit in the output of `--version`.
+//! Adds the git commit to the output of `--version`.
 
 use std::io::Write as _;
 

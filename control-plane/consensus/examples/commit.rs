@@ -54,7 +54,7 @@ async fn main() -> Result<()> {
     let cores = std::thread::available_parallelism()?;
     let profile = if cfg!(debug_assertions) { "with debug assertions" } else { "release" };
     println!("machine: {cores} cores, {}, {profile}", machine());
-    println!("three replicas in one process, {COMMAND_BYTES}-byte commands, folder {}", base.display());
+    println!("three replicas in one process, {COMMAND_BYTES}-byte commands, directory {}", base.display());
     for run in 1..=runs {
         let dir = tempfile::tempdir_in(&base)?;
         print!("run {run}: ");
@@ -158,7 +158,7 @@ async fn cluster(dir: &Path) -> Result<Vec<Group<RowWriter>>> {
     let mut leadership = groups[0].leadership();
     let leads = leadership.wait_for(|now| now.is_leader);
     let leads =
-        tokio::time::timeout(Duration::from_secs(10), leads).await.context("the first one leads")??;
+        tokio::time::timeout(Duration::from_secs(10), leads).await.context("no leader was elected")??;
     ensure!(leads.is_leader);
     Ok(groups.clone())
 }

@@ -78,8 +78,8 @@ impl Channels {
         Ok(client)
     }
 
-    /// Checks that a replica can receive a snapshot. One that lacks a required feature would misinterpret it,
-    /// and exporting the state for an unreachable one is wasted work.
+    /// Checks that a replica can receive a snapshot. A replica that lacks a required feature would
+    /// misinterpret it, and exporting the state for an unreachable replica is wasted work.
     pub(crate) async fn probe(&self, address: &str, node: u64, timeout: Duration) -> Result<(), CallError> {
         let payload = encode(&0_u64).map_err(|e| CallError::Unsent(e.to_string()))?;
         self.call(address, node, Lane::Snapshot, Kind::Digest, payload, timeout).await.map(drop)
@@ -122,7 +122,7 @@ pub(crate) enum CallError {
     #[error("failed: {0}")]
     Broken(String),
     /// No response arrived in time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
 }
 

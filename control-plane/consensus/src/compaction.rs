@@ -52,7 +52,7 @@ pub(crate) async fn run_compaction<M: Machine>(
 }
 
 impl<M: Machine> Group<M> {
-    /// Returns the amount of log between compactions.
+    /// Returns how much the log grows between compactions.
     pub(crate) fn compaction_interval(&self) -> Amount {
         let by_disk = || self.shared_state().store.shared.tuning.log_bytes();
         let bytes = self.config().log_bytes_max.unwrap_or_else(by_disk);

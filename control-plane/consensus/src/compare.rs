@@ -94,7 +94,7 @@ impl<M: Machine> Group<M> {
                     tracing::error!(
                         ?nodes,
                         index,
-                        "the state of these replicas differs from a majority's: they stop"
+                        "these replicas have diverged from the majority and will stop"
                     );
                 }
                 return;
@@ -105,8 +105,8 @@ impl<M: Machine> Group<M> {
         if self.set_differing(&differing) && !differing.is_empty() {
             tracing::error!(
                 nodes = ?differing, own = self.config().node, index,
-                "the states of these replicas differ from this one's, and no majority of the voters tells which is right: \
-                 find out, and replace those that are wrong"
+                "the state of these replicas differs from this replica's, and no state has a majority: \
+                 determine which state is correct, and replace the replicas that do not have it"
             );
         }
     }
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn the_majority_digest_wins() {
         assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 1)], 2), Verdict::Same);
-        assert_eq!(verdict(1, &[(1, 1)], 2), Verdict::Same, "nobody answers");
+        assert_eq!(verdict(1, &[(1, 1)], 2), Verdict::Same, "no other voter responds");
         assert_eq!(verdict(9, &[(1, 9), (2, 1), (3, 1)], 2), Verdict::Diverged([1; 32]));
         assert_eq!(verdict(1, &[(1, 1), (2, 1), (3, 9)], 2), Verdict::OthersDiverged(vec![3]));
         assert_eq!(

@@ -56,8 +56,8 @@ pub struct Config {
     pub compare: Duration,
     /// The log is compacted after this many entries, and at most this many are retained.
     pub snapshot_logs: u64,
-    /// The log is compacted after this many bytes, and at most this many are retained, so it takes about twice
-    /// this size. `None` derives the limit from the size of the disk.
+    /// The log is compacted after this many bytes, and at most this many are retained, so it takes about
+    /// twice this size. `None` derives the limit from the size of the disk.
     ///
     /// For a lagging follower, the leader retains up to half the size of the state instead.
     pub log_bytes_max: Option<u64>,

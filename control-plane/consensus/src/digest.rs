@@ -94,7 +94,7 @@ mod tests {
         assert_eq!((recent.at(8), recent.at(9)), (Some([8; 32]), None));
         let last = 8 + RECENT_MAX as u64;
         recent.extend((9..=last).map(|index| (index, [1; 32])));
-        assert_eq!((recent.at(8), recent.at(9)), (None, Some([1; 32])), "bounded");
+        assert_eq!((recent.at(8), recent.at(9)), (None, Some([1; 32])), "the oldest digest is evicted");
         recent.restart(3, [3; 32]);
         assert_eq!(recent.until(last), Some((3, [3; 32])));
         assert_eq!(short_hex(&[0xab; 32]), "abababababababab");

@@ -41,7 +41,7 @@ impl<M: Machine> Group<M> {
     pub async fn stopped(&self) -> Error {
         let mut ended = self.inner.ended.subscribe();
         let reason = ended.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
-        reason.unwrap_or_else(|| Error::Stopped("it was dropped".to_owned()))
+        reason.unwrap_or_else(|| Error::Stopped("the group was dropped".to_owned()))
     }
 
     /// Stops this replica with `reason`, unless it has already stopped.
@@ -58,13 +58,13 @@ impl<M: Machine> Group<M> {
         if matches!(reason, Error::Stopped(_)) {
             tracing::debug!(group, %reason, "the replica has stopped");
         } else {
-            tracing::error!(group, "this replica stops: {reason}");
+            tracing::error!(group, "stopping this replica: {reason}");
         }
         if let Err(error) = self.raft().shutdown().await {
-            tracing::error!(%error, group, "a replica ended badly");
+            tracing::error!(%error, group, "the Raft task did not shut down cleanly");
         }
         if let Err(error) = self.persist_divergence(&reason).await {
-            tracing::warn!(%error, group, "the next start compares the states again");
+            tracing::warn!(%error, group, "cannot record the divergence; a restart will check it again");
         }
     }
 

@@ -3,11 +3,11 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-/// Returns the operator instructions for replacing a replica whose data on disk must not be used.
+/// Returns instructions for the operator on how to replace a replica whose data must not be used.
 #[must_use]
 pub fn replacement() -> &'static str {
-    "replace this replica: stop it, remove it from the cluster (`revoqctl cluster remove NODE`), delete its data folder, \
-     and let it join anew with a token (`revoqctl cluster join --kind replica`)"
+    "replace this replica: stop it, remove it from the cluster (`revoqctl cluster remove NODE`), \
+     delete its data directory, and rejoin with a join token (`revoqctl cluster join --kind replica`)"
 }
 
 /// An error from a group or its store.
@@ -36,13 +36,13 @@ pub enum Error {
         actual: u64,
     },
     /// The requested changes have been compacted. Start again from the current state.
-    #[error("changes before {oldest} are compacted")]
+    #[error("changes before index {oldest} have been compacted")]
     Compacted {
         /// The first index whose change is still available.
         oldest: u64,
     },
     /// The local state did not reach an index in time.
-    #[error("index {index} was not applied in time, {applied} is")]
+    #[error("index {index} was not applied in time; the last applied index is {applied}")]
     Late {
         /// The index that the caller waited for.
         index: u64,
@@ -74,8 +74,8 @@ pub enum Error {
     Peer(String),
     /// The disk is full or failing. The replica has stopped, and can be restarted once the disk works.
     #[error(
-        "the disk fails this replica at {path}: {reason}; nothing that was acknowledged is lost: free space there or \
-         mend the disk, and start the replica again"
+        "disk error at {path}: {reason}; no acknowledged data is lost: free space or repair the disk, \
+         then restart the replica"
     )]
     Disk {
         /// The store's directory.
@@ -85,8 +85,8 @@ pub enum Error {
     },
     /// This replica's state differs from the majority's. It has stopped permanently.
     #[error(
-        "the state of this replica differs from that of a majority of the voters at index {index}: its digest is {own}, \
-         theirs {theirs}; {}",
+        "the state of this replica differs from the majority's at index {index} \
+         (local digest {own}, majority digest {theirs}); {}",
         replacement()
     )]
     Diverged {
@@ -99,8 +99,8 @@ pub enum Error {
     },
     /// Acknowledged entries or votes are missing. Continuing could undo writes that other replicas rely on.
     #[error(
-        "the write-ahead log in {path} lost {lost} acknowledged writes ({held} < {promised}): this replica must not go on \
-         as if nothing were missing; {}",
+        "the write-ahead log in {path} lost {lost} acknowledged writes ({held} < {promised}), \
+         so this replica cannot safely continue; {}",
         replacement()
     )]
     Lost {
@@ -128,8 +128,9 @@ impl Error {
     pub(crate) fn disk(path: &Path, reason: String) -> Self {
         if is_out_of_files(&reason) {
             return Self::Storage(format!(
-                "{reason}: this process may not open more files; the disk is sound, and nothing that was acknowledged is lost: \
-                 raise the limit of open files (`ulimit -n`, `LimitNOFILE` of systemd), and start the replica again"
+                "{reason}: this process has reached its open file limit; the disk is healthy and no \
+                 acknowledged data is lost: raise the limit (`ulimit -n`, or `LimitNOFILE` in systemd), \
+                 then restart the replica"
             ));
         }
         Self::Disk { path: path.display().to_string(), reason }
@@ -153,8 +154,8 @@ impl Error {
             Self::Damaged { path: path.display().to_string(), reason }
         } else {
             Self::Storage(format!(
-                "{reason}: this program cannot work with the store in {}, which is not known to be damaged: keep it, and start the \
-                 release that wrote it",
+                "{reason}: this binary cannot use the store in {}; the store may be intact, so keep it \
+                 and start the release that wrote it",
                 path.display()
             ))
         }
@@ -212,7 +213,7 @@ mod tests {
         ] {
             let error = classify(reason);
             assert!(
-                error.needs_replacement() && error.to_string().contains("delete its data folder"),
+                error.needs_replacement() && error.to_string().contains("delete its data directory"),
                 "{error}"
             );
         }

@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn all_releases_interoperate_while_no_feature_is_required() {
         let new = features(&["a"], &[]);
-        assert_eq!(new.guard(vote()).kind(), Kind::Vote, "as the first release knows it");
+        assert_eq!(new.guard(vote()).kind(), Kind::Vote, "the first release knows this kind");
         assert_eq!(new.admit(&vote()).expect("a request from the first release"), Kind::Vote);
     }
 
@@ -108,13 +108,13 @@ mod tests {
     fn a_required_feature_excludes_replicas_that_lack_it() {
         let (new, newer) = (features(&["a"], &["a"]), features(&["a", "b"], &["a", "b"]));
         let call = new.guard(vote());
-        assert_eq!(call.kind(), Kind::Guarded, "which the first release refuses");
-        assert_eq!(new.admit(&call).expect("both know it"), Kind::Vote);
+        assert_eq!(call.kind(), Kind::Guarded, "the first release rejects this kind");
+        assert_eq!(new.admit(&call).expect("both support the feature"), Kind::Vote);
         let refused = new.admit(&vote()).expect_err("a request from the first release");
         assert!(refused.message().contains("the calling replica does not know a"), "{refused}");
-        let refused = newer.admit(&call).expect_err("it lacks b");
+        let refused = newer.admit(&call).expect_err("the caller lacks b");
         assert!(refused.message().contains("the calling replica does not know b"), "{refused}");
-        let refused = new.admit(&newer.guard(vote())).expect_err("this one lacks b");
+        let refused = new.admit(&newer.guard(vote())).expect_err("the receiver lacks b");
         assert!(refused.message().contains("this replica does not know b"), "{refused}");
     }
 }

@@ -41,14 +41,15 @@ async fn append_membership(store: &Store, group: u32, node: u64, address: &str) 
     log.append_durably(Entry { log_id, payload }).await.map_err(failed)
 }
 
-/// The least distance between the old log and its continuation. It exceeds any plausible lag of a replica.
+/// The minimum number of indexes skipped after the old log. It exceeds any plausible replication lag.
 const SKIPPED_MIN: u64 = 1_000_000_000;
 
-/// Makes this replica the only member of its group, and continues its log in a term after `term`, at `index` or
-/// later. The group must not be running. It may be empty.
+/// Makes this replica the only member of its group, and continues its log in a term after `term`, at `index`
+/// or later. The group must not be running. Its log may be empty.
 ///
-/// Every entry in the replica's log is applied, including entries that were not committed. Skipping indexes
-/// ensures that none is reused that only lost replicas had, and that every other replica receives a snapshot.
+/// Every entry in the replica's log is applied, including entries that were not committed. Indexes are
+/// skipped so that no index from a lost replica's log is reused, and so that every other replica receives a
+/// snapshot.
 ///
 /// # Errors
 /// Fails if the store cannot be read or written. The operation can be repeated.

@@ -108,7 +108,7 @@ impl<M: Machine> Group<M> {
             let Err(error @ (Error::NoLeader | Error::NotLeader { .. })) = result else { return result };
             let now = Instant::now();
             if now >= deadline {
-                tracing::debug!(%error, "no leader answered");
+                tracing::debug!(%error, "no leader responded");
                 return self.running().and(Err(Error::NoLeader));
             }
             // Poll as well as watch: no notification is sent when a new leader first hears from a quorum.
@@ -128,15 +128,15 @@ impl<M: Machine> Group<M> {
                 // The leader stopped before it accepted the request.
                 Ok(Err(Error::Stopped(_))) => Err(Error::NoLeader),
                 Ok(result) => result,
-                Err(error) => Err(Error::Unknown(format!("the leader's answer cannot be read: {error}"))),
+                Err(error) => Err(Error::Unknown(format!("cannot decode the leader's response: {error}"))),
             },
             Err(CallError::Unsent(_)) => Err(Error::NoLeader),
             Err(CallError::Rejected(reason)) => Err(Error::Peer(reason)),
             Err(error) if kind == Kind::ReadIndex => {
-                tracing::debug!(%error, "the leader did not answer");
+                tracing::debug!(%error, "the leader did not respond");
                 Err(Error::NoLeader)
             }
-            Err(error) => Err(Error::Unknown(format!("the leader did not answer: {error}"))),
+            Err(error) => Err(Error::Unknown(format!("the leader did not respond: {error}"))),
         }
     }
 }
@@ -168,7 +168,7 @@ pub(crate) fn write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConf
             Error::NotLeader { leader: forward.leader_id }
         }
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-            Error::Unknown("the leader changed before it was committed".to_owned())
+            Error::Unknown("the leader changed before the command was committed".to_owned())
         }
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
             Error::Membership(error.to_string())

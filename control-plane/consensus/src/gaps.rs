@@ -87,11 +87,11 @@ mod tests {
 
     /// Writes one SST file whose entries are large enough to occupy a block each.
     fn write(store: &GroupStore, indices: impl Iterator<Item = u64>) {
-        let family = store.log_family().expect("it is there");
+        let family = store.log_family().expect("the log family exists");
         for index in indices {
-            store.db().put_cf(&family, index.to_be_bytes(), [7; 5000]).expect("it is written");
+            store.db().put_cf(&family, index.to_be_bytes(), [7; 5000]).expect("the put succeeds");
         }
-        store.db().flush_cf(&family).expect("they are a table");
+        store.db().flush_cf(&family).expect("the flush succeeds");
     }
 
     /// Builds a log with `fill` and reopens it. Returns the first gap and the number of blocks read to find
@@ -141,11 +141,11 @@ mod tests {
         let fill = |added: u64| {
             move |store: &GroupStore| {
                 write(store, 0..100);
-                let family = store.log_family().expect("it is there");
+                let family = store.log_family().expect("the log family exists");
                 store
                     .db()
                     .delete_range_cf(&family, 90_u64.to_be_bytes(), [u8::MAX; 8])
-                    .expect("they are gone");
+                    .expect("the range is deleted");
                 write(store, 90..90 + added);
             }
         };

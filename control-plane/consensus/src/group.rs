@@ -28,7 +28,8 @@ use crate::state::{SharedState, StateMachine};
 use crate::store::Store;
 use crate::types::TypeConfig;
 
-/// [`Progress::leader`] names a leader that has been silent for less than this, so that a stall is not an outage.
+/// The minimum time without contact before [`Progress::leader`] becomes `None`, so that a brief stall is not
+/// reported as an outage.
 const LEADER_SILENCE_MIN: Duration = Duration::from_secs(3);
 
 /// One replica of a Raft group. Clones refer to the same replica.
@@ -117,7 +118,7 @@ pub struct Status {
     pub differing: Vec<u64>,
 }
 
-/// A replica's position in its group, for comparison with the other replicas.
+/// A replica's replication progress, for comparison with the other replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The leader, unless this replica is out of contact with it, or is itself a leader without a quorum.
@@ -131,7 +132,8 @@ pub struct Progress {
     /// The term and index of the last log entry. Of two replicas, the one with the greater pair has every
     /// committed entry that the other has.
     pub last_log: (u64, u64),
-    /// A quorum is a majority of each set. There are two during a membership change, and none in an empty log.
+    /// The sets of voters. A quorum is a majority of each set. There are two sets during a membership change,
+    /// and none if the log is empty.
     pub voter_sets: Vec<Vec<u64>>,
 }
 
@@ -352,7 +354,7 @@ impl<M: Machine> Group<M> {
             [voters] if voters.contains(&self.config().node))
     }
 
-    /// Returns this replica's position in the group.
+    /// Returns this replica's replication progress.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let Status { node, leader, term, applied, committed, .. } = self.status();
@@ -418,10 +420,10 @@ impl<M: Machine> Group<M> {
             self.transfer_leadership(heir).await;
         }
         self.inner.closing.send_replace(true);
-        self.stop(Error::Stopped("it was told to".to_owned())).await;
+        self.stop(Error::Stopped("shutdown was requested".to_owned())).await;
         // If the replica had already stopped, that shutdown may still be in progress.
         if let Err(error) = self.raft().shutdown().await {
-            tracing::error!(%error, group = self.config().group, "a replica ended badly");
+            tracing::error!(%error, group = self.config().group, "the Raft task did not shut down cleanly");
         }
     }
 
@@ -438,7 +440,7 @@ impl<M: Machine> Group<M> {
         let mut leadership = self.leadership();
         let taken = leadership.wait_for(|now| !now.is_leader && now.leader.is_some());
         if timeout(self.config().election_max, taken).await.is_err() {
-            tracing::info!(heir, group = self.config().group, "nobody took over before the shutdown");
+            tracing::info!(heir, group = self.config().group, "the leadership transfer timed out");
         }
     }
 

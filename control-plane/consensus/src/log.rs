@@ -75,7 +75,7 @@ impl LogStore {
         let purged = self.store.meta::<LogId>(PURGED)?.map(|id| id.index);
         let applied = self.store.with_state(state_meta)?.index();
         if let Some(purged) = purged.filter(|purged| *purged > applied) {
-            return Ok(Some(format!("the state ends at index {applied}, and the log begins after {purged}")));
+            return Ok(Some(format!("the state ends at index {applied}, but the log begins after {purged}")));
         }
         let gap = first_gap(&self.store, purged.map_or(0, |index| index + 1))?;
         Ok(gap.map(|index| format!("entry {index} is missing from the log")))

@@ -19,7 +19,7 @@ pub(crate) struct LogSize {
     first_retained: AtomicU64,
 }
 
-/// An amount of log. It is reached when either of its parts is.
+/// An amount of log data. As a limit, it is reached when either the bytes or the entries reach it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Amount {
     pub(crate) bytes: u64,

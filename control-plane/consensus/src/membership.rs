@@ -18,7 +18,7 @@ use crate::types::{TypeConfig, encode};
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = || Error::Membership(format!("not done within {MEMBERSHIP_TIMEOUT:?}"));
+    let late = || Error::Membership(format!("the change did not finish within {MEMBERSHIP_TIMEOUT:?}"));
     timeout(MEMBERSHIP_TIMEOUT, work).await.unwrap_or_else(|_| Err(late()))
 }
 
@@ -44,8 +44,8 @@ impl<M: Machine> Group<M> {
         with_timeout(async { self.promote(self.add_learners(replicas).await?).await }).await
     }
 
-    /// Leaves a joint configuration, which remains if a leader fails during a membership change. Until then, a
-    /// quorum needs a majority of both the old and the new voters. Must be called on the leader.
+    /// Leaves a joint configuration, which remains if a leader fails during a membership change. Until then,
+    /// a quorum needs a majority of both the old and the new voters. Must be called on the leader.
     ///
     /// # Errors
     /// As for [`Group::add_replicas`].
@@ -64,8 +64,8 @@ impl<M: Machine> Group<M> {
         self.request_change(&MembershipChange::Remove { node }).await
     }
 
-    /// Removes these voters in one change, so that no intermediate set of voters needs a quorum. Must be called
-    /// on the leader.
+    /// Removes these voters in one change, so that no intermediate set of voters needs a quorum. Must be
+    /// called on the leader.
     ///
     /// # Errors
     /// Fails if no voter would remain, or as for [`Group::add_replicas`].
@@ -119,7 +119,7 @@ impl<M: Machine> Group<M> {
     /// Promotes the learners if they replicate the current log within one election timeout (Ongaro's
     /// dissertation, section 4.2.1), and returns whether it did.
     ///
-    /// A lag counted in entries would not do: a few hundred entries can hold gigabytes, and a voter that is
+    /// Measuring lag in entries is not enough: a few hundred entries can hold gigabytes, and a voter that is
     /// still receiving them can neither acknowledge writes nor become the leader.
     async fn promote(&self, learners: BTreeSet<u64>) -> Result<bool, Error> {
         if learners.is_empty() {

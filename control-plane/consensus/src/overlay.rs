@@ -7,7 +7,7 @@ use revoq_rows::{Pending, ReadError, Reader, Rows, Write};
 use crate::reader::{get_row, scan_rows};
 use crate::store::GroupStore;
 
-/// The size in bytes from which the size of a value is recorded.
+/// Sizes are recorded only for values of at least this many bytes.
 const LARGE_VALUE_BYTES: usize = 256;
 
 /// Overlays pending writes on the stored rows.

@@ -70,7 +70,7 @@ impl StateReader {
         let mut changes = Vec::new();
         self.each(&from, &to, |key, value| {
             let index =
-                key[1..].try_into().map_err(|_| io::Error::other("a change row has a strange key"))?;
+                key[1..].try_into().map_err(|_| io::Error::other("a change row has a malformed key"))?;
             changes.push((u64::from_be_bytes(index), value.to_vec()));
             Ok(changes.len() < limit)
         })?;

@@ -15,7 +15,8 @@ use crate::state::SharedState;
 /// The minimum time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks after startup and after entries were applied, until the state is dropped. An idle replica is not woken.
+/// Checks for reclaimable space at startup and whenever entries have been applied, until the state is
+/// dropped. An idle replica is not woken.
 pub(crate) async fn run_reclaim(state: Weak<SharedState>, mut applied: watch::Receiver<u64>) {
     applied.mark_changed();
     while applied.changed().await.is_ok() {

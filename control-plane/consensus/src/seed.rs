@@ -54,7 +54,7 @@ impl Store {
             if bytes > BATCH_BYTES_MAX {
                 put(&store, std::mem::take(&mut batch), None).map_err(Error::from)?;
                 bytes = 0;
-                // Gigabytes take minutes, during which the caller must be able to cancel.
+                // Seeding gigabytes takes minutes, so give the caller a chance to cancel.
                 tokio::task::yield_now().await;
             }
         }

@@ -48,7 +48,7 @@ pub struct RaftService {
 impl RaftService {
     fn group(&self, group: u32) -> Result<&dyn Endpoint, Status> {
         let found = self.groups.get(&group).map(|endpoint| &**endpoint);
-        found.ok_or_else(|| Status::not_found(format!("group {group} is not in this replica")))
+        found.ok_or_else(|| Status::not_found(format!("this replica does not host group {group}")))
     }
 }
 
@@ -131,7 +131,7 @@ impl<M: Machine> Endpoint for Group<M> {
                 encode(&self.shared_state().digest_until(decode_request(&payload)?))
             }
             Kind::Unspecified | Kind::Guarded => {
-                return Err(Status::unimplemented("a kind of call that this version does not know"));
+                return Err(Status::unimplemented("this release does not support the request kind"));
             }
         };
         reply.map(Bytes::from).map_err(internal)

@@ -30,7 +30,7 @@ use crate::types::{Blob, Entry, LogId, Membership, SnapshotMeta, TypeConfig, io_
 
 /// Up to this many change rows are deleted individually, because range deletions slow down readers.
 const POINT_DELETES_MAX: u64 = 4096;
-/// Work on more bytes than this takes long enough to delay heartbeats.
+/// Processing more bytes than this takes long enough to delay heartbeats.
 const HEAVY_BYTES: usize = 2 * 1024 * 1024;
 /// The store is checked for congestion each time this many bytes have been applied.
 const CONGESTION_CHECK_BYTES: usize = 256 * 1024;
@@ -232,8 +232,8 @@ impl<M: Machine> StateMachine<M> {
 
     /// Commits the batch, and then waits while the store is congested.
     ///
-    /// A write stall in RocksDB would block log appends and therefore heartbeats. Waiting here only delays the
-    /// responses, which slows down the proposers.
+    /// A write stall in RocksDB would block log appends and therefore heartbeats. Waiting here only delays
+    /// the responses, which slows down the proposers.
     async fn commit_and_pace(&mut self, work: &mut ApplyBatch<M::Event>) -> io::Result<()> {
         self.unchecked_bytes += work.bytes;
         blocking_if_heavy(work.bytes, || self.commit(work))?;
@@ -303,7 +303,8 @@ impl<M: Machine> StateMachine<M> {
     }
 }
 
-/// Runs `work` on `bytes` of data. If that is a lot, another thread takes over this one's tasks meanwhile.
+/// Runs `work`, which processes `bytes` of data. Above [`HEAVY_BYTES`], it uses `block_in_place` so that
+/// other tasks keep running.
 fn blocking_if_heavy<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     if bytes > HEAVY_BYTES && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
         tokio::task::block_in_place(work)
@@ -350,7 +351,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
         });
         self.state_meta = installed.await.map_err(io::Error::other)??;
         self.membership = meta.last_membership.clone();
-        tracing::info!(revision = self.state_meta.index(), "the state is that of a snapshot now");
+        tracing::info!(revision = self.state_meta.index(), "installed a snapshot");
         self.shared_state.replaced(self.state_meta.clone());
         let state = StateReader::new(&self.shared_state.store)?;
         self.machine.restored(state.applied(), &state).map_err(|e| io::Error::other(e.to_string()))?;

@@ -39,7 +39,7 @@ impl<M: Machine> Group<M> {
             match timeout_at(deadline, outcome).await {
                 Ok(Ok(Ok(written))) => Ok(proposed(&written)),
                 Ok(Ok(Err(error))) => Err(write_error(RaftError::APIError(error))),
-                Ok(Err(_)) => Err(Error::Unknown("the leader stopped before it answered".to_owned())),
+                Ok(Err(_)) => Err(Error::Unknown("the leader stopped before it responded".to_owned())),
                 Err(_) => Err(proposal_timed_out()),
             }
         })

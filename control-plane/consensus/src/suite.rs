@@ -32,7 +32,7 @@ impl Machine for NoopMachine {
 /// Creates a temporary directory, in memory if possible, because the tests open hundreds of stores.
 pub(crate) fn temp_dir() -> TempDir {
     let in_memory = tempfile::tempdir_in("/dev/shm");
-    in_memory.or_else(|_| tempfile::tempdir()).expect("a temporary folder")
+    in_memory.or_else(|_| tempfile::tempdir()).expect("a temporary directory")
 }
 
 struct Builder;

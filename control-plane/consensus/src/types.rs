@@ -29,7 +29,7 @@ pub(crate) type SnapshotMeta = SnapshotMetaOf<TypeConfig>;
 /// Returns the membership of a group with one replica at `address`.
 pub(crate) fn single_member(node: u64, address: &str) -> openraft::Membership<u64, BasicNode> {
     let nodes = BTreeMap::from([(node, BasicNode::new(address))]);
-    openraft::Membership::new(vec![BTreeSet::from([node])], nodes).expect("its voter is one of its nodes")
+    openraft::Membership::new(vec![BTreeSet::from([node])], nodes).expect("the voter is a member")
 }
 
 /// A command or response, opaque to this crate.

@@ -12,7 +12,7 @@ const WALL_STEP_BACK_MAX_MS: u64 = 1000;
 pub struct Now {
     /// `CLOCK_BOOTTIME` in milliseconds. It is monotonic and advances while the machine is suspended.
     pub boot: u64,
-    /// Milliseconds since the Unix epoch. Used only to check notAfter and to detect pauses.
+    /// Milliseconds since the Unix epoch. Used only to check `notAfter` and to detect pauses.
     pub wall: u64,
 }
 
@@ -48,7 +48,8 @@ pub enum Permitted {
 ///
 /// This type cannot detect a pause after which both clocks continue from where they stopped. The view then
 /// remains usable for the rest of the lease and grace period, or until a control plane message reveals the
-/// pause (see [`Pauses`](crate::Pauses)). From then on the view is stale until a later renewal is granted.
+/// pause (see [`PauseDetector`](crate::PauseDetector)). From then on the view is stale until a later renewal
+/// is granted.
 #[derive(Debug, Default)]
 pub struct Freshness {
     /// Expiry on the boot clock in milliseconds, or zero before the first grant.
@@ -72,7 +73,7 @@ impl Freshness {
     }
 
     /// Marks the view as stale after a pause that the local clocks missed. It stays stale until the next
-    /// [`grant`](Freshness::grant), which must be for a renewal sent after this call.
+    /// [`grant`](LeaseFreshness::grant), which must be for a renewal sent after this call.
     pub fn doubt(&self) {
         self.pause_detected.store(true, Ordering::Release);
     }
@@ -95,8 +96,8 @@ impl Freshness {
             return Permitted::Never;
         }
         if now.boot < until && now.wall < until_wall {
-            // A wall clock that stepped back does not tell how much time has passed, but it makes the
-            // machine's clocks suspect.
+            // If the wall clock has stepped back, the elapsed time is unknown and neither clock can be
+            // trusted.
             let back = (until_wall - now.wall).saturating_sub(until - now.boot);
             let is_stale = back > WALL_STEP_BACK_MAX_MS || self.pause_detected.load(Ordering::Acquire);
             return if is_stale { Permitted::Stale } else { Permitted::Fresh };

@@ -12,8 +12,8 @@ const LEASES_MAX: usize = 16;
 /// outstanding.
 const PENDING_MAX: usize = 4;
 
-/// Number of recent acknowledgements kept per process for fence reports. As many again are kept of those that
-/// cut sessions.
+/// Number of recent acknowledgements kept per process for fence reports. The same limit applies separately to
+/// acknowledgements that cut sessions.
 const ACKS_MAX: usize = 64;
 
 /// A random id that each broker process generates at startup.
@@ -85,7 +85,7 @@ pub(crate) struct Incarnation {
     /// revision was committed. If another process of the node acknowledges a later revision, this one has
     /// exited.
     pub(crate) registered: Option<u64>,
-    /// The process has sent a farewell and will never serve again.
+    /// The process has announced its shutdown and will never serve again.
     pub(crate) ended: bool,
     pub(crate) sessions: u64,
     leases: VecDeque<GrantedLease>,
@@ -182,7 +182,7 @@ impl Incarnation {
         }
     }
 
-    /// Records the farewell of the process, which ends all its leases.
+    /// Records that the process has shut down, which ends all its leases.
     pub(crate) fn end(&mut self) {
         self.ended = true;
         self.sessions = 0;

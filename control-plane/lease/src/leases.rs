@@ -12,7 +12,7 @@ use crate::{IncarnationId, Moment, Standing, Terms, with_margin};
 /// serving.
 const INCARNATIONS_MAX: usize = 8;
 
-/// Number of exited nodes that are remembered for fence reports. Forgetting one only omits its line.
+/// Number of exited nodes that are remembered for fence reports. Reports omit any older ones.
 const EXITED_MAX: usize = 64;
 
 /// The renewals that one leadership proof covers.
@@ -31,8 +31,8 @@ pub enum Refused {
     /// The node has no row: it was removed, or never joined.
     #[error("node {0} is not a broker node of this cluster")]
     Unknown(u64),
-    /// The process has already sent a farewell.
-    #[error("this process of node {0} said farewell")]
+    /// The process has already announced its shutdown.
+    #[error("this process of node {0} has already announced its shutdown")]
     Ended(u64),
     /// The process has too many renewals, or the node has too many processes.
     #[error("node {0} has too many renewals or processes in flight")]
@@ -42,7 +42,7 @@ pub enum Refused {
 #[derive(Debug)]
 pub(crate) struct TrackedNode {
     pub(crate) name: String,
-    /// See [`NodeRow::joined`].
+    /// See [`BrokerNodeRow::joined`].
     pub(crate) joined: u64,
     /// A previous leader may have granted the node a lease, to an unknown process and at an unknown revision.
     pub(crate) presumed: bool,
@@ -85,11 +85,14 @@ struct LeaderState {
 
 /// The leader's record of all broker leases, from which fences are evaluated.
 ///
-/// - Inputs: [`elected`](Leases::elected), [`deposed`](Leases::deposed), [`rows`](Leases::rows),
-///   [`set_terms`](Leases::set_terms), [`renew`](Leases::renew) and [`acknowledge`](Leases::acknowledge).
-/// - To grant renewals, call [`begin_proof`](Leases::begin_proof), *then* start confirming leadership with a
-///   quorum, and report the result to [`proved`](Leases::proved) or [`failed`](Leases::failed).
-/// - Queries: [`fence`](Leases::fence), [`waiting`](Leases::waiting) and [`covers`](Leases::covers).
+/// - Inputs: [`elected`](LeaseTracker::elected), [`deposed`](LeaseTracker::deposed),
+///   [`rows`](LeaseTracker::rows), [`set_terms`](LeaseTracker::set_terms), [`renew`](LeaseTracker::renew) and
+///   [`acknowledge`](LeaseTracker::acknowledge).
+/// - To grant renewals, call [`begin_proof`](LeaseTracker::begin_proof), *then* start confirming leadership
+///   with a quorum, and report the result to [`complete_proof`](LeaseTracker::complete_proof) or
+///   [`fail_proof`](LeaseTracker::fail_proof).
+/// - Queries: [`fence`](LeaseTracker::fence), [`pending_nodes`](LeaseTracker::pending_nodes) and
+///   [`covers`](LeaseTracker::covers).
 ///
 /// # Correctness
 ///
@@ -98,7 +101,7 @@ struct LeaderState {
 ///   therefore blocks the fence of revision `r` only if `c < r`. A broker that keeps renewing but never
 ///   acknowledges cannot delay a fence beyond its bound.
 /// - Grants from later leaders require every revision that was committed at this leader's last proof. This
-///   leader does not evaluate fences for later revisions (see [`covers`](Leases::covers)).
+///   leader does not evaluate fences for later revisions (see [`covers`](LeaseTracker::covers)).
 /// - Grants from earlier leaders were requested before this leader's election, so every node is presumed to
 ///   hold a lease from the election onwards. An acknowledgement of a revision from this term identifies a
 ///   process that was alive after the election, and the presumption then applies only to that process.
@@ -201,8 +204,9 @@ impl Leases {
         self.removed.remove(&node);
     }
 
-    /// Like [`end`](Leases::end), for a node that was removed at `revision` because a successor proved that its
-    /// process has exited. The fences of earlier revisions still list it, to show why they stopped waiting.
+    /// Like [`end`](LeaseTracker::end), for a node that was removed at `revision` because a successor proved
+    /// that its process has exited. The fences of earlier revisions still list it, to show why they stopped
+    /// waiting.
     pub fn exit(&mut self, id: u64, revision: u64) {
         self.removed.remove(&id);
         let Some(node) = self.nodes.remove(&id) else { return };

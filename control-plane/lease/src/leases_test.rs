@@ -1,4 +1,4 @@
-//! Unit tests for [`Leases`].
+//! Unit tests for [`LeaseTracker`].
 use std::time::Duration;
 
 use revoq_credentials::StaleGrace;
@@ -54,7 +54,7 @@ fn proof(term: u64, commit: u64) -> Proof {
 fn granted(leases: &mut Leases, now: Moment, process: u8, sequence: u64, commit: u64) -> Vec<Granted> {
     leases.renew(now, renewal(process, sequence)).expect("the leader knows the node");
     let batch = leases.begin_proof().expect("a renewal is queued");
-    let term = leases.term().expect("it leads");
+    let term = leases.term().expect("the leader has a term");
     leases.proved(&batch, proof(term, commit))
 }
 
@@ -92,10 +92,10 @@ fn a_fence_checks_nodes_one_at_a_time() {
             leases.renew(s(node), wanted).expect("the leader knows the node");
             leases.begin_proof().expect("a renewal is queued")
         };
-        leases.proved(&batch, proof(leases.term().expect("it leads"), 10));
+        leases.proved(&batch, proof(leases.term().expect("the leader has a term"), 10));
     }
     let mut nodes: Vec<u64> = leases.known().collect();
-    assert_eq!(leases.waits_for_one(s(4), 11, &mut nodes), Some(s(3) + GRACE_END), "the last");
+    assert_eq!(leases.waits_for_one(s(4), 11, &mut nodes), Some(s(3) + GRACE_END), "node 3");
     leases.acknowledge(s(4), Acknowledgement { node: 1, ..ack(1, 11) });
     leases.acknowledge(s(4), Acknowledgement { node: 3, ..ack(1, 11) });
     assert_eq!(leases.waits_for_one(s(4), 11, &mut nodes), Some(s(2) + GRACE_END));
@@ -148,7 +148,7 @@ fn a_renewal_blocks_from_its_receipt_until_its_proof_fails() {
     assert!(leases.begin_proof().is_none(), "the batch took every renewal");
     leases.failed(&batch);
     assert_eq!(standing(&leases, s(1), 11), Standing::Fenced { since: None });
-    assert!(leases.proved(&batch, proof(1, 10)).is_empty(), "too late");
+    assert!(leases.proved(&batch, proof(1, 10)).is_empty(), "the batch has already failed");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_duplicate_renewal_joins_only_one_batch() {
     let mut leases = leader();
     leases.renew(s(1), renewal(1, 1)).expect("accepted");
     let first = leases.begin_proof().expect("a renewal is queued");
-    leases.renew(s(1), renewal(1, 1)).expect("it is known");
+    leases.renew(s(1), renewal(1, 1)).expect("a duplicate is accepted");
     assert!(leases.begin_proof().is_none(), "the renewal is already in a batch");
     leases.failed(&first);
     // Revision 11 is committed and its fence is complete. A proof that started earlier must not grant at 10.
@@ -170,20 +170,20 @@ fn a_duplicate_renewal_joins_only_one_batch() {
 #[test]
 fn a_proof_for_another_term_is_ignored() {
     let mut leases = leader();
-    // The replica was deposed and re-elected in term 3, but `leases` has not been told. Another leader
+    // The replica was deposed and re-elected in term 3, but `leases` does not know yet. Another leader
     // granted leases in term 2.
     leases.renew(s(1), renewal(1, 1)).expect("accepted");
     let batch = leases.begin_proof().expect("a renewal is queued");
     assert!(leases.proved(&batch, proof(3, 30)).is_empty());
     leases.led(proof(3, 30));
     assert!(!leases.covers(20));
-    // Now it is told, and a proof from term 1 arrives late.
+    // Now the election is reported, and a proof from term 1 arrives late.
     leases.elected(s(2), 3);
     leases.led(proof(1, 10));
     leases.rows(s(2), 10, [row(NODE)]);
     assert!(!leases.settled(), "nodes may have joined in term 2");
     leases.acknowledge(s(2), ack(1, 10));
-    assert!(matches!(standing(&leases, s(2), 5), Standing::Waiting { .. }), "presumed leased");
+    assert!(matches!(standing(&leases, s(2), 5), Standing::Waiting { .. }), "a lease is presumed");
     leases.led(proof(3, 30));
     leases.rows(s(2), 30, [row(NODE), row(8)]);
     assert!(leases.covers(30));
@@ -259,7 +259,7 @@ fn a_new_leader_presumes_the_longest_lease_that_may_still_run() {
     leases.elected(s(100), 2);
     leases.led(proof(2, 20));
     leases.rows(s(100), 20, [row(NODE)]);
-    let Standing::Waiting { until } = standing(&leases, s(101), 20) else { panic!("presumed") };
+    let Standing::Waiting { until } = standing(&leases, s(101), 20) else { panic!("no presumed lease") };
     assert!(until > s(170), "60 s of lease and 10 s of grace: {until:?}");
 }
 
@@ -334,7 +334,7 @@ fn a_removed_node_blocks_as_long_as_it_may_serve() {
     assert_eq!(leases.renew(s(2), renewal(1, 2)), Err(Refused::Unknown(NODE)));
     assert_eq!(standing(&leases, s(2), 12), Standing::Waiting { until: s(1) + GRACE_END });
     leases.acknowledge(s(3), ack(1, 12));
-    assert!(leases.fence(s(3), 12, 12).is_empty(), "it has cut everything");
+    assert!(leases.fence(s(3), 12, 12).is_empty(), "the node has cut all its sessions");
 
     let mut leases = leader();
     granted(&mut leases, s(1), 1, 1, 10);
@@ -355,7 +355,7 @@ fn only_the_leader_tracks_leases() {
     assert!(!leases.acknowledge(s(1), ack(1, 11)));
     assert!(!leases.settled());
     let mut leases = leader();
-    leases.renew(s(1), renewal(1, 1)).expect("leads");
+    leases.renew(s(1), renewal(1, 1)).expect("accepted");
     let batch = leases.begin_proof().expect("a renewal is queued");
     leases.deposed();
     leases.elected(s(2), 3);
@@ -374,7 +374,7 @@ fn an_unknown_node_is_refused() {
 }
 
 #[test]
-fn the_status_follows_the_lease() {
+fn the_node_status_reflects_the_lease_state() {
     use super::status::NodeState;
     let mut leases = leader();
     let state = |leases: &Leases, now| leases.status(now)[0].state;

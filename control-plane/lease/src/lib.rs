@@ -7,9 +7,9 @@
 //! later, and adds a margin for clock drift. So by the time a lease has expired on the leader, it has also
 //! expired on the broker.
 //!
-//! [`Leases`] is the leader's side and [`Freshness`] is the broker's. [`Pauses`] detects a broker machine
-//! that was paused with its clocks stopped. None of them does I/O: the time is an argument, and grants are
-//! returned as data.
+//! [`LeaseTracker`] is the leader's side and [`LeaseFreshness`] is the broker's. [`PauseDetector`] detects a
+//! broker machine that was paused with its clocks stopped. None of them does I/O: the time is an argument,
+//! and grants are returned as data.
 mod fence;
 mod freshness;
 mod incarnation;

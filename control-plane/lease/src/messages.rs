@@ -1,4 +1,4 @@
-//! The inputs and outputs of [`Leases`](crate::Leases).
+//! The inputs and outputs of [`LeaseTracker`](crate::LeaseTracker).
 use std::time::Duration;
 
 use crate::{Cut, IncarnationId};
@@ -59,8 +59,8 @@ pub struct Granted {
 /// A quorum's confirmation that this replica is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proof {
-    /// The confirmed Raft term. It may differ from the term in [`Leases`](crate::Leases), which learns of
-    /// elections with a delay.
+    /// The confirmed Raft term. It may differ from the term in [`LeaseTracker`](crate::LeaseTracker), which
+    /// learns of elections with a delay.
     pub term: u64,
     /// The commit index, which is at or after the first entry of the term.
     pub commit: u64,

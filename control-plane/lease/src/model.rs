@@ -191,7 +191,7 @@ impl World {
     }
 
     fn terms_at(&self, revision: u64) -> Terms {
-        let at = usize::try_from(revision.max(1)).expect("small") - 1;
+        let at = usize::try_from(revision.max(1)).expect("fits in usize") - 1;
         self.log[at]
     }
 
@@ -241,7 +241,7 @@ impl World {
         let replica = &mut self.replicas[replica];
         let now = replica.clock.read(now);
         while replica.applied < log.len() as u64 {
-            let terms = log[usize::try_from(replica.applied).expect("small")];
+            let terms = log[usize::try_from(replica.applied).expect("fits in usize")];
             replica.applied += 1;
             if self.fault != Fault::TermsForgotten {
                 replica.leases.set_terms(now, replica.applied, terms);
@@ -347,12 +347,12 @@ impl World {
             return;
         }
         let grant = self.grants[usize::from(n) % self.grants.len()];
-        let number = usize::try_from(grant.renewal.node).expect("small");
+        let number = usize::try_from(grant.renewal.node).expect("fits in usize");
         let broker = &mut self.brokers[number];
         let same = grant.renewal.incarnation == IncarnationId([broker.incarnation; 16]);
         let events_first = broker.view >= grant.commit || self.fault == Fault::GrantOvertakes;
         if same && events_first {
-            let sent = broker.sent[usize::try_from(grant.renewal.sequence).expect("small")];
+            let sent = broker.sent[usize::try_from(grant.renewal.sequence).expect("fits in usize")];
             broker.fresh_until = broker.fresh_until.max(Some(sent + grant.lease));
         }
     }

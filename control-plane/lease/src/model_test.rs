@@ -11,7 +11,7 @@ fn walk(fault: Fault, actions: &[Action]) -> Result<u64, TestCaseError> {
     for (at, action) in actions.iter().enumerate() {
         world.step(*action);
         if let Some(broker) = world.violation() {
-            let message = format!("step {at}: broker {broker} serves below {}", world.fenced);
+            let message = format!("step {at}: broker {broker} serves a view older than {}", world.fenced);
             return Err(TestCaseError::fail(message));
         }
     }
@@ -24,7 +24,7 @@ fn runner(cases: u32) -> TestRunner {
 }
 
 #[test]
-fn no_process_serves_below_a_completed_fence() {
+fn no_process_serves_a_view_older_than_a_completed_fence() {
     let completed = Cell::new(0_u32);
     let walks = if std::env::var_os("REVOQ_LONG").is_some() { 400_000 } else { 6_000 };
     let outcome = runner(walks).run(&actions(), |actions| {
@@ -34,7 +34,7 @@ fn no_process_serves_below_a_completed_fence() {
     });
     assert!(outcome.is_ok(), "{outcome:?}");
     let completed = completed.get();
-    assert!(completed > 500, "the walks must complete fences to mean anything: {completed}");
+    assert!(completed > 500, "too few walks completed a fence: {completed}");
 }
 
 #[test]

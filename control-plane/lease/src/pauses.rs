@@ -13,8 +13,8 @@ const REPLICA_SKEW_MAX_MS: u64 = 1000;
 /// renewal was sent, the local clock must have stopped.
 ///
 /// Network delay cannot be mistaken for a pause: the first timestamp is taken after the renewal arrived, and
-/// the second before the message left. A replica clock that jumps forward can be, but that only costs the
-/// broker an extra renewal.
+/// the second before the message left. A replica clock that jumps forward does look like a pause, but that
+/// only costs the broker an extra renewal.
 #[derive(Debug, Default)]
 pub struct Pauses {
     /// For the last grant: the local boot time at which the renewal was sent, and the replica's timestamp.
@@ -31,7 +31,7 @@ impl Pauses {
     /// Checks a message received at `now`. `time_ms` is the replica's timestamp, or 0 if it sent none.
     ///
     /// If the machine was paused, returns a lower bound for the pause in milliseconds, and the caller must
-    /// call [`Freshness::doubt`](crate::Freshness::doubt). Each pause is reported once.
+    /// call [`LeaseFreshness::mark_stale`](crate::LeaseFreshness::mark_stale). Each pause is reported once.
     pub fn heard(&mut self, now: Now, time_ms: u64) -> Option<u64> {
         let (sent, granted) = self.last_grant?;
         let local_elapsed = now.boot.saturating_sub(sent);
@@ -64,10 +64,10 @@ mod tests {
         assert_eq!(pauses.heard(at(2_000), REPLICA_EPOCH + 2_000), None);
         // A ten-minute pause that the local clock missed.
         assert_eq!(pauses.heard(at(2_100), REPLICA_EPOCH + 602_100), Some(599_995));
-        assert_eq!(pauses.heard(at(2_101), REPLICA_EPOCH + 602_101), None, "once");
+        assert_eq!(pauses.heard(at(2_101), REPLICA_EPOCH + 602_101), None, "reported only once");
         pauses.granted(at(2_102), REPLICA_EPOCH + 602_103);
         assert_eq!(pauses.heard(at(2_500), REPLICA_EPOCH + 602_500), None);
-        assert_eq!(pauses.heard(at(2_600), REPLICA_EPOCH + 604_600), Some(1_999), "the next one");
+        assert_eq!(pauses.heard(at(2_600), REPLICA_EPOCH + 604_600), Some(1_999), "a second pause");
     }
 
     #[test]

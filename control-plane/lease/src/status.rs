@@ -16,7 +16,7 @@ pub enum NodeState {
     Stale,
     /// The lease and grace period have expired, so the node serves no clients.
     Fenced,
-    /// The node has sent a farewell, or has never requested a lease.
+    /// The node has shut down gracefully, or has never requested a lease.
     Gone,
 }
 
@@ -159,8 +159,8 @@ mod tests {
 
     fn renew(leases: &mut Leases, now: Moment, node: u64) {
         let incarnation = IncarnationId([1; 16]);
-        leases.renew(now, Renewal { node, incarnation, sequence: now.as_secs() }).expect("it leads");
-        let batch = leases.begin_proof().expect("a renewal waits");
+        leases.renew(now, Renewal { node, incarnation, sequence: now.as_secs() }).expect("accepted");
+        let batch = leases.begin_proof().expect("a renewal is queued");
         leases.proved(&batch, Proof { term: 1, commit: 10 });
     }
 
@@ -174,10 +174,10 @@ mod tests {
     #[test]
     fn the_old_id_of_a_restarted_node_is_absent() {
         let mut leases = leased(&["a", "a"]);
-        assert!(leases.absent(s(5), AFTER).is_empty(), "two may share a name");
+        assert!(leases.absent(s(5), AFTER).is_empty(), "two nodes may share a name");
         renew(&mut leases, s(5), 2);
         assert_eq!(leases.absent(s(9), AFTER), [1]);
         leases.elected(s(9), 2);
-        assert!(leases.absent(s(12), AFTER).is_empty(), "the new leader has yet to hear of them");
+        assert!(leases.absent(s(12), AFTER).is_empty(), "a new leader presumes that both hold leases");
     }
 }

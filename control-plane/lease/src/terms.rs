@@ -96,8 +96,8 @@ impl TermsHistory {
     /// Returns a cutoff time: any lease granted under terms superseded before it has expired, along with any
     /// bounded grace period.
     ///
-    /// Such a lease was requested before [`PastTerms::at`], but the broker may have learned a different grace
-    /// period since. The cutoff therefore combines the longest lease with the longest grace period.
+    /// Such a lease was requested before [`PastLeaseTerms::at`], but the broker may have learned a different
+    /// grace period since. The cutoff therefore combines the longest lease with the longest grace period.
     fn cutoff(&self, now: Moment) -> Moment {
         let mut longest = (self.current.lease, Duration::ZERO);
         for terms in self.past.iter().map(|past| past.terms).chain([self.current]) {
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(history.lease_max(now), SECOND * 60);
         assert_eq!(history.past.len(), 2);
         history.supersede(SECOND * 400, 30, terms(5, 2));
-        assert!(history.past.is_empty(), "nobody can hold a grant of 60 s any more");
+        assert!(history.past.is_empty(), "every 60 s lease has expired");
     }
 
     #[test]
@@ -154,7 +154,7 @@ mod tests {
     fn a_lease_is_remembered_as_long_as_any_grace_that_may_follow_it() {
         let mut history = TermsHistory::new(terms(60, 1));
         history.supersede(SECOND, 10, terms(5, 300));
-        assert_eq!(history.lease_max(SECOND * 300), SECOND * 60, "granted before, and 300 s since");
+        assert_eq!(history.lease_max(SECOND * 300), SECOND * 60, "the 300 s grace period still runs");
         assert_eq!(history.lease_max(SECOND * 400), SECOND * 5);
     }
 
@@ -180,7 +180,7 @@ mod tests {
     fn the_history_is_bounded_and_stays_conservative() {
         let mut history = TermsHistory::new(terms(1, 1_000_000));
         for revision in 1..=100_u64 {
-            let grace = 1 + u32::try_from(revision).expect("small") % 2;
+            let grace = 1 + u32::try_from(revision).expect("fits in u32") % 2;
             history.supersede(SECOND, revision, terms(1, grace));
         }
         assert!(history.past.len() <= PAST_MAX);

@@ -20,7 +20,7 @@ struct PartialFile {
 /// Receives the chunks that follow the header. File names from the peer only delimit files and are never used
 /// as paths.
 ///
-/// Fails with [`io::ErrorKind::QuotaExceeded`] if the snapshot would use the reserve of the disk.
+/// Fails with [`io::ErrorKind::QuotaExceeded`] if the snapshot would use the disk's reserved space.
 pub(crate) async fn receive<S>(shared: &Shared, mut chunks: S) -> io::Result<SnapshotFiles>
 where
     S: Stream<Item = io::Result<RaftSnapshotChunk>> + Unpin,
@@ -64,10 +64,11 @@ where
             overall.update(&chunk.sha256);
         }
     }
-    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot was cut off"))
+    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot stream ended early"))
 }
 
-/// Checks that writing `bytes` leaves the reserve free, and half as much again for the store's own work.
+/// Checks that writing `bytes` leaves 1.5 times the reserve free. The extra half is working space for this
+/// store.
 fn check_space(shared: &Shared, bytes: usize) -> io::Result<()> {
     if shared.tuning.budget.may_use_reserve {
         return Ok(());
@@ -87,7 +88,7 @@ fn check_space(shared: &Shared, bytes: usize) -> io::Result<()> {
 }
 
 fn damaged(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{what} was damaged on its way"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("{what} was corrupted in transit"))
 }
 
 #[cfg(test)]
@@ -120,12 +121,12 @@ mod tests {
     }
 
     async fn receive_all(chunks: Vec<RaftSnapshotChunk>) -> Result<Vec<Vec<u8>>, io::ErrorKind> {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let store =
             Store::open(dir.path()).expect("a fresh store opens").group(1).expect("a fresh group opens");
         let stream = tokio_stream::iter(chunks.into_iter().map(Ok));
         let files = receive(&store.shared, stream).await.map_err(|e| e.kind())?;
-        Ok(files.paths().iter().map(|path| std::fs::read(path).expect("the file is there")).collect())
+        Ok(files.paths().iter().map(|path| std::fs::read(path).expect("the file exists")).collect())
     }
 
     #[tokio::test]

@@ -52,7 +52,7 @@ impl Transfers {
         self.indexes.lock().get(&node).copied()
     }
 
-    /// Records the start of a transfer. It counts as failed unless [`Outgoing::complete`] is called.
+    /// Records the start of a transfer. It counts as failed unless [`OutgoingTransfer::complete`] is called.
     pub(crate) fn start(&self, node: u64, index: u64) -> Outgoing<'_> {
         self.indexes.lock().insert(node, index);
         Outgoing { transfers: self, node, index, is_complete: false }

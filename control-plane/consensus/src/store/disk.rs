@@ -15,7 +15,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Measures the file system that holds `path`. One that reports no size counts as unlimited.
+    /// Measures the file system that holds `path`. If it reports no size, it is treated as unlimited.
     ///
     /// # Errors
     /// Fails if `path` does not exist or the file system cannot be queried.
@@ -36,7 +36,8 @@ impl Disk {
         (self.total / 10).clamp(RESERVE_MIN, RESERVE_MAX)
     }
 
-    /// Returns whether no more is free than the reserve and the working space of one other store.
+    /// Returns whether the free space is at most twice the reserve: the reserve itself, plus the working
+    /// space of one other store.
     #[must_use]
     pub fn is_low(&self) -> bool {
         self.available <= 2 * self.reserve()

@@ -28,7 +28,7 @@ impl Flusher {
     pub(crate) fn flush(&self, done: impl FnOnce(io::Result<()>) + Send + 'static) {
         let Some(queue) = &self.queue else { return };
         if let Err(unsent) = queue.send(Box::new(done)) {
-            (unsent.0)(Err(io::Error::other("the flusher thread has ended")));
+            (unsent.0)(Err(io::Error::other("the flusher thread has exited")));
         }
     }
 
@@ -36,14 +36,14 @@ impl Flusher {
     pub(crate) fn flush_and_wait(&self) -> io::Result<()> {
         let (sender, receiver) = channel();
         self.flush(move |result| drop(sender.send(result)));
-        receiver.recv().unwrap_or_else(|_| Err(io::Error::other("the flusher thread has ended")))
+        receiver.recv().unwrap_or_else(|_| Err(io::Error::other("the flusher thread has exited")))
     }
 
     /// Waits until all previous writes are durable.
     pub(crate) async fn flushed(&self) -> io::Result<()> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.flush(move |result| drop(sender.send(result)));
-        receiver.await.unwrap_or_else(|_| Err(io::Error::other("the flusher thread has ended")))
+        receiver.await.unwrap_or_else(|_| Err(io::Error::other("the flusher thread has exited")))
     }
 }
 
@@ -54,7 +54,7 @@ impl Drop for Flusher {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the flusher thread had panicked");
+            tracing::error!("the flusher thread panicked");
         }
     }
 }

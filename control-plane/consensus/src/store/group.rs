@@ -139,7 +139,7 @@ impl GroupStore {
         let state_meta = state_meta(self.db(), &family)?;
         if state_meta.applied != expected.last_log_id {
             let text =
-                format!("a snapshot at {:?} holds rows at {:?}", expected.last_log_id, state_meta.applied);
+                format!("expected a snapshot at {:?}, found {:?}", expected.last_log_id, state_meta.applied);
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         let mut generation = self.generation.write();

@@ -30,7 +30,7 @@ impl Drop for Maintenance {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread that looks after the store had panicked");
+            tracing::error!("the store's maintenance thread panicked");
         }
     }
 }

@@ -190,7 +190,7 @@ impl ScratchDir {
 impl Drop for ScratchDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            tracing::debug!(path = %self.path.display(), %error, "a scratch folder stays until the next start");
+            tracing::debug!(path = %self.path.display(), %error, "cannot delete a scratch directory");
         }
     }
 }

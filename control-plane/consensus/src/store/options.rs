@@ -22,7 +22,7 @@ const CACHE_BYTES_MAX: usize = 128 * MIB;
 pub struct Budget {
     /// Bytes of memory for write buffers and the block cache.
     pub memory: usize,
-    /// Whether a received snapshot may use the [reserve](Disk::reserve) of the disk.
+    /// Whether a received snapshot may use the [reserve](DiskUsage::reserve) of the disk.
     pub may_use_reserve: bool,
 }
 
@@ -32,7 +32,7 @@ impl Default for Budget {
     }
 }
 
-/// The sizes that follow from a budget and a disk, and the block cache that all column families share.
+/// The sizes derived from the budget and the disk size, and the block cache that all column families share.
 pub(crate) struct Tuning {
     pub(crate) budget: Budget,
     /// Bytes of disk for everything but live rows: the Raft log takes up to a quarter, the write-ahead log a
@@ -46,7 +46,7 @@ impl Tuning {
         let workspace = usize::try_from(disk.reserve()).unwrap_or(usize::MAX).min(WORKSPACE_MAX);
         let mut cache = LruCacheOptions::default();
         cache.set_capacity((budget.memory / 2).min(CACHE_BYTES_MAX));
-        // A block holds at least one whole row, so only a large shard can cache a large message.
+        // A block holds at least one whole row, so only a large cache shard can hold a large message.
         cache.set_num_shard_bits(2);
         Self { budget, workspace, cache: Cache::new_lru_cache_opts(&cache) }
     }
@@ -66,7 +66,8 @@ impl Tuning {
         self.workspace as u64 / 4
     }
 
-    /// Returns the size of one write buffer. Those of the log and the state take 3/8 of the memory budget.
+    /// Returns the size of one write buffer. Together, the log and state buffers take up to 3/8 of the memory
+    /// budget.
     fn buffer_bytes(&self) -> usize {
         (self.budget.memory / 16).clamp(MIB, self.workspace / 32)
     }

@@ -1,4 +1,4 @@
-//! Opens an existing database, and refuses to if acknowledged writes are missing.
+//! Opens the database, and fails if acknowledged writes are missing.
 use std::path::Path;
 
 use rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
@@ -40,14 +40,14 @@ pub(super) fn open(dir: &Path, scratch: &Path, tuning: &Tuning) -> Result<(Db, u
     if recorded.is_none() && present {
         if last > 0 {
             let reason = format!(
-                "{} is missing: nobody can tell what the write-ahead log must hold",
+                "{} is missing, so the write-ahead log cannot be checked for lost writes",
                 watermark.display()
             );
             return Err(damaged(dir, reason));
         }
         tracing::warn!(
             path = %dir.display(),
-            "this store is of an earlier version: what its write-ahead log must hold is recorded from now on"
+            "this store was written by an earlier release; adding a watermark file to detect lost writes"
         );
     }
     // By now the recovered writes are in SST files, and the manifest has been rewritten.
@@ -60,7 +60,7 @@ pub(super) fn open(dir: &Path, scratch: &Path, tuning: &Tuning) -> Result<(Db, u
 fn check_manifest(dir: &Path, db_dir: &Path, required: Manifest) -> Result<(), Error> {
     let manifest = Manifest::in_use(db_dir).map_err(|error| unreadable(dir, &error))?;
     if manifest < required {
-        let reason = format!("its manifest is older than it was: {manifest:?} is there, {required:?} was");
+        let reason = format!("its manifest is out of date: found {manifest:?}, expected {required:?}");
         return Err(damaged(dir, reason));
     }
     Ok(())
@@ -102,7 +102,7 @@ fn damaged(dir: &Path, reason: String) -> Error {
 /// Classifies an error in reading the watermark or the manifest.
 fn unreadable(dir: &Path, error: &std::io::Error) -> Error {
     use std::io::ErrorKind::{InvalidData, NotFound};
-    let reason = format!("the record of what it must hold, or its manifest: {error}");
+    let reason = format!("cannot read the watermark file or the RocksDB manifest: {error}");
     if matches!(error.kind(), InvalidData | NotFound) {
         damaged(dir, reason)
     } else {

@@ -81,7 +81,7 @@ fn apply(db_dir: &Path, torn: &Path, intact: u64, later: &[PathBuf]) -> io::Resu
     let file = File::options().write(true).open(torn)?;
     tracing::warn!(
         log = %torn.display(), bytes = file.metadata()?.len() - intact, later_logs = later.len(),
-        "the end of the write-ahead log was torn, as a loss of power leaves it: it is cut off, and nothing that was acknowledged was in it"
+        "truncating the write-ahead log's torn tail, typical of a power loss; no acknowledged data is lost"
     );
     // Delete the later logs first. If the torn log were truncated and the process then died, nothing would
     // reveal the gap before them.
@@ -173,12 +173,12 @@ mod tests {
 
     #[test]
     fn a_log_is_intact_up_to_the_first_bad_record() {
-        let intact = |log: &[u8]| intact_len(log).expect("it is read");
+        let intact = |log: &[u8]| intact_len(log).expect("reading a slice cannot fail");
         let mut bytes = log(&[10, 20, 30]);
         assert_eq!(intact(&bytes), 17 + 27 + 37);
         assert_eq!(intact(&bytes[..bytes.len() - 1]), 17 + 27);
         bytes.extend([0; 50]);
-        assert_eq!(intact(&bytes), 17 + 27 + 37, "zeros are no records");
+        assert_eq!(intact(&bytes), 17 + 27 + 37, "zeros are not a record");
         bytes[20] ^= 1;
         assert_eq!(intact(&bytes), 17);
         assert_eq!(intact(&[]), 0);
@@ -199,12 +199,12 @@ mod tests {
             fs::write(db_dir.join("000010.sst"), "no log")
         };
         let sizes = |dir: &Path| -> Vec<u64> {
-            let logs = logs(dir).expect("they are there");
-            logs.iter().map(|log| fs::metadata(log).expect("it is there").len()).collect()
+            let logs = logs(dir).expect("the directory is readable");
+            logs.iter().map(|log| fs::metadata(log).expect("the log exists").len()).collect()
         };
         write()?;
         truncate_torn_tail(&db_dir, &scratch, |_| false)?;
-        assert_eq!(sizes(&db_dir), [17, 43, 34], "something acknowledged would be missing");
+        assert_eq!(sizes(&db_dir), [17, 43, 34], "truncation would lose acknowledged writes");
         truncate_torn_tail(&db_dir, &scratch, |logs| sizes(logs) == [17, 17])?;
         assert_eq!(sizes(&db_dir), [17, 17]);
         assert_eq!(fs::read_dir(&scratch)?.count(), 0);

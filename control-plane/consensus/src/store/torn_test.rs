@@ -25,7 +25,7 @@ fn entry(index: u64) -> Entry {
     let id =
         LogId::new(openraft::impls::leader_id_std::LeaderId::<u64, u64>::new(1, 1).to_committed(), index);
     // Some entries span several blocks of the write-ahead log, but most do not.
-    let size = if index % 9 == 4 { 40_000 } else { 40 + usize::try_from(index).expect("small") };
+    let size = if index % 9 == 4 { 40_000 } else { 40 + usize::try_from(index).expect("it fits in usize") };
     Entry::new(id, EntryPayload::Normal(Blob(vec![7; size].into())))
 }
 
@@ -49,14 +49,14 @@ impl LiveStore {
 
     /// Appends an entry and waits until it is durable.
     async fn append(&mut self) {
-        self.log.append([entry(self.entries)], IOFlushed::noop()).await.expect("it is written");
-        self.store.shared.flusher.flushed().await.expect("it is flushed");
+        self.log.append([entry(self.entries)], IOFlushed::noop()).await.expect("the append succeeds");
+        self.store.shared.flusher.flushed().await.expect("the flush succeeds");
         self.entries += 1;
     }
 
     async fn vote(&mut self) {
         self.term += 1;
-        self.log.save_vote(&Vote::new(self.term, 1)).await.expect("it is durable");
+        self.log.save_vote(&Vote::new(self.term, 1)).await.expect("the vote is saved");
     }
 
     /// Writes entries that reach the file but are neither synced nor acknowledged.
@@ -64,11 +64,11 @@ impl LiveStore {
         let database = &self.store.shared.database;
         for index in self.entries..self.entries + entries {
             let mut batch = rocksdb::WriteBatch::default();
-            let family = database.db.cf_handle("log.1").expect("it is there");
+            let family = database.db.cf_handle("log.1").expect("the log family exists");
             batch.put_cf(&family, index.to_be_bytes(), crate::types::encode(&entry(index)).expect("encoded"));
-            database.write(batch).expect("it is written");
+            database.write(batch).expect("the write succeeds");
         }
-        database.db.flush_wal(false).expect("it reaches the file");
+        database.db.flush_wal(false).expect("the flush succeeds");
     }
 
     fn image(&self) -> CrashImage {
@@ -79,7 +79,7 @@ impl LiveStore {
 
 fn files(root: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let db_dir =
-        fs::read_dir(root.join(DB_DIR)).expect("it is there").map(|file| file.expect("listed").file_name());
+        fs::read_dir(root.join(DB_DIR)).expect("it exists").map(|file| file.expect("listed").file_name());
     let names = db_dir.map(|name| Path::new(DB_DIR).join(name)).chain([WATERMARK_FILE.into()]);
     names.map(|name| (name.clone(), fs::read(root.join(name)).expect("read"))).collect()
 }
@@ -101,12 +101,12 @@ impl CrashImage {
 
     fn named(&self, part: &str) -> PathBuf {
         let found = self.files.keys().find(|name| name.to_string_lossy().contains(part));
-        found.expect("there is such a file").clone()
+        found.expect("the file exists").clone()
     }
 
     fn with(&self, name: &Path, change: impl FnOnce(&mut Vec<u8>)) -> CrashImage {
         let mut changed = self.clone();
-        change(changed.files.get_mut(name).expect("there is such a file"));
+        change(changed.files.get_mut(name).expect("the file exists"));
         changed
     }
 
@@ -120,7 +120,7 @@ impl CrashImage {
     /// that calls for replacing the replica.
     async fn start(&self) -> Result<u64, Error> {
         let dir = temp_dir();
-        fs::create_dir(dir.path().join(DB_DIR)).expect("made");
+        fs::create_dir(dir.path().join(DB_DIR)).expect("the directory is created");
         for (name, content) in &self.files {
             fs::write(dir.path().join(name), content).expect("written");
         }
@@ -140,11 +140,11 @@ impl CrashImage {
         let there = log.try_get_log_entries(..).await.expect("the entries are read");
         let indices: Vec<u64> = there.iter().map(|entry| entry.log_id.index).collect();
         let count = there.len() as u64;
-        assert!(indices.into_iter().eq(0..count), "no entry is missing in between");
+        assert!(indices.into_iter().eq(0..count), "the log has no gaps");
         assert!(count >= self.entries, "{count} of {} acknowledged entries", self.entries);
         let term = log.read_vote().await.expect("the vote is read").map_or(0, |vote| vote.leader_id.term);
-        assert!(term >= self.term, "the vote of term {} is forgotten", self.term);
-        assert!(there.iter().all(|found| found.payload == entry(found.log_id.index).payload), "as they were");
+        assert!(term >= self.term, "the vote of term {} was lost", self.term);
+        assert!(there.iter().all(|found| found.payload == entry(found.log_id.index).payload), "same data");
         drop(log);
         store.close().await;
         Ok(count)
@@ -170,26 +170,26 @@ async fn a_truncated_log_is_detected() {
         }
         ends.push(live.image().files[&live.image().logs()[0]].len());
     }
-    let synced = *ends.last().expect("there are some");
+    let synced = *ends.last().expect("the list is not empty");
     live.write_unsynced(6);
     let image = live.image();
     let [log] = &image.logs()[..] else { panic!("one log: {:?}", image.logs()) };
     let length = image.files[log].len();
-    assert!(length > synced, "some is not acknowledged");
+    assert!(length > synced, "the log has an unacknowledged tail");
     assert!(matches!(image.start().await, Ok(count) if count == live.entries + 6));
 
     // Truncate inside records, between records, and at the last byte.
     let offsets = sample(0, synced, 30).into_iter().chain(ends.iter().copied().filter(|end| *end < synced));
     for offset in offsets.chain([synced - 1]) {
         let started = image.with(log, |bytes| bytes.truncate(offset)).start().await;
-        assert!(matches!(started, Err(Error::Lost { .. })), "cut at {offset} of {synced}: {started:?}");
+        assert!(matches!(started, Err(Error::Lost { .. })), "truncated at {offset}/{synced}: {started:?}");
     }
     // A real torn tail: only unacknowledged writes are lost.
     for offset in sample(synced, length, 20) {
         let started = image.with(log, |bytes| bytes.truncate(offset)).start().await;
-        assert!(started.is_ok(), "cut at {offset}, {synced} are acknowledged: {started:?}");
+        assert!(started.is_ok(), "truncated at {offset}, {synced} bytes acknowledged: {started:?}");
     }
-    let Err(lost) = image.without(log).start().await else { panic!("without its log") };
+    let Err(lost) = image.without(log).start().await else { panic!("opened without its log") };
     assert!(matches!(lost, Error::Lost { lost: 24, held: 0, promised: 24, .. }), "{lost:?}");
     let text = lost.to_string();
     assert!(
@@ -223,7 +223,7 @@ async fn an_unacknowledged_torn_tail_is_truncated() {
             counts.push(started.unwrap_or_else(|refused| panic!("without the page at {start}: {refused}")));
         }
     }
-    assert!(counts.is_sorted() && counts.last() > counts.first(), "what comes before is kept: {counts:?}");
+    assert!(counts.is_sorted() && counts.last() > counts.first(), "earlier entries survive: {counts:?}");
     // The same damage before an acknowledged write must be rejected.
     for page in [0, synced / 2] {
         let torn = image.with(log, |bytes| bytes[page..page + 64].fill(0));
@@ -249,7 +249,7 @@ async fn flipped_bits_never_cause_silent_loss() {
         // A flip in bytes that RocksDB does not read, such as block padding, is harmless.
         refused += usize::from(flip(offset).await.is_err());
     }
-    assert!(refused > 40, "{refused} were noticed");
+    assert!(refused > 40, "only {refused} bit flips were detected");
     for offset in sample(synced, image.files[log].len(), 10) {
         let started = flip(offset).await;
         assert!(started.is_ok(), "the write at {offset} was not acknowledged: {started:?}");
@@ -264,7 +264,7 @@ async fn damage_to_an_older_log_is_detected() {
     }
     let flush = |family: &str| {
         let db = &live.store.shared.database.db;
-        db.flush_cf(&db.cf_handle(family).expect("it is there")).expect("flushed");
+        db.flush_cf(&db.cf_handle(family).expect("the family exists")).expect("flushed");
     };
     // Start a new write-ahead log. The first one is retained for its unflushed entries.
     flush("meta.1");
@@ -281,10 +281,10 @@ async fn damage_to_an_older_log_is_detected() {
         if length == 0 {
             continue;
         }
-        image.without(log).start().await.expect_err("without one of its logs");
+        image.without(log).start().await.expect_err("a log is missing");
         for offset in sample(0, length, 6) {
             let started = image.with(log, |bytes| bytes.truncate(offset)).start().await;
-            assert!(started.is_err(), "{} cut at {offset} of {length}", log.display());
+            assert!(started.is_err(), "{} truncated at {offset} of {length}", log.display());
         }
     }
 }
@@ -304,11 +304,11 @@ async fn an_unreadable_store_reports_how_to_replace_it() {
         ("a changed MANIFEST", image.with(&manifest, |bytes| bytes[20] ^= 0xff)),
         ("no CURRENT", image.without(&current)),
         ("an empty CURRENT", image.with(&current, Vec::clear)),
-        ("no mark", image.without(&watermark)),
-        ("a mark of zeros", image.with(&watermark, |bytes| bytes.fill(0))),
-        ("half a mark", image.with(&watermark, |bytes| bytes.truncate(10))),
+        ("no watermark", image.without(&watermark)),
+        ("a zeroed watermark", image.with(&watermark, |bytes| bytes.fill(0))),
+        ("half a watermark", image.with(&watermark, |bytes| bytes.truncate(10))),
     ] {
-        let Err(error) = damaged.start().await else { panic!("{what}: it started") };
+        let Err(error) = damaged.start().await else { panic!("{what}: the store opened") };
         let text = error.to_string();
         assert!(text.contains("replace this replica: stop it, remove it"), "{what}: {text}");
     }
@@ -316,7 +316,7 @@ async fn an_unreadable_store_reports_how_to_replace_it() {
     let torn = image.with(&watermark, |bytes| bytes[4096..4104].fill(0));
     let also = image.with(&watermark, |bytes| bytes[..8].fill(0));
     for (what, image) in [("the second", torn), ("the first", also)] {
-        assert!(image.start().await.is_ok(), "{what} record of the mark is torn");
+        assert!(image.start().await.is_ok(), "{what} watermark record is torn");
     }
 }
 
@@ -325,24 +325,24 @@ async fn a_store_without_a_watermark_is_upgraded_once() {
     let dir = temp_dir();
     let db_dir = dir.path().join(DB_DIR);
     {
-        let tuning = Tuning::new(Budget::default(), Disk::of(dir.path()).expect("it is measured"));
+        let tuning = Tuning::new(Budget::default(), Disk::of(dir.path()).expect("statvfs succeeds"));
         let mut all = tuning.database_options();
         all.create_missing_column_families(true);
         let families = ["log.1", "meta.1", "state.1.0"].map(|name| (name, tuning.family_options(name)));
-        let db = super::Db::open_cf_with_opts(&all, &db_dir, families).expect("it opens");
-        let family = db.cf_handle("log.1").expect("it is there");
+        let db = super::Db::open_cf_with_opts(&all, &db_dir, families).expect("the database opens");
+        let family = db.cf_handle("log.1").expect("the log family exists");
         let value = crate::types::encode(&entry(0)).expect("encoded");
         db.put_cf(&family, 0_u64.to_be_bytes(), value).expect("written");
         db.flush_wal(true).expect("durable");
     }
     assert!(Store::is_in(dir.path()));
-    let store = Store::open(dir.path()).expect("it is taken over");
+    let store = Store::open(dir.path()).expect("a store from an earlier release opens");
     let mut log =
         LogStore::open(Arc::new(store.group(GROUP).expect("the group opens"))).expect("the log opens");
-    log.save_vote(&Vote::new(3, 1)).await.expect("it is durable");
+    log.save_vote(&Vote::new(3, 1)).await.expect("the vote is saved");
     drop(log);
     store.close().await;
     let image = CrashImage { files: files(dir.path()), entries: 1, term: 3 };
     assert!(matches!(image.start().await, Ok(1)));
-    image.without(Path::new(WATERMARK_FILE)).start().await.expect_err("only once");
+    image.without(Path::new(WATERMARK_FILE)).start().await.expect_err("the watermark is now required");
 }

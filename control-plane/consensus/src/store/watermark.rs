@@ -49,7 +49,7 @@ impl Manifest {
         let name = name.trim_end();
         let number = name.strip_prefix("MANIFEST-").and_then(|number| number.parse().ok());
         let number =
-            number.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "CURRENT names no manifest"))?;
+            number.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "CURRENT does not name a manifest"))?;
         Ok(Self { number, size: std::fs::metadata(db_dir.join(name))?.len() })
     }
 }
@@ -72,7 +72,7 @@ impl Watermark {
             Err(error) => return Err(error),
         };
         let points = (0..SLOTS).filter_map(|slot| read_slot(&file, slot));
-        let unreadable = || io::Error::new(ErrorKind::InvalidData, "no record in it is whole");
+        let unreadable = || io::Error::new(ErrorKind::InvalidData, "the file has no valid record");
         points.max().map(Some).ok_or_else(unreadable)
     }
 
@@ -145,13 +145,13 @@ mod tests {
 
     #[test]
     fn the_newest_valid_record_is_used() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("durable");
         assert_eq!(Watermark::read(&path).expect("absent"), None);
         let manifest = Manifest { number: 4, size: 100 };
         let point = |writes| DurablePoint { writes, manifest };
         let watermark = Watermark::create(&path, point(7)).expect("created");
-        let read = || Watermark::read(&path).expect("whole");
+        let read = || Watermark::read(&path).expect("a record is valid");
         assert_eq!(read(), Some(point(7)));
         watermark.record_writes(8).expect("written");
         assert_eq!(read(), Some(point(8)));
@@ -164,7 +164,7 @@ mod tests {
         watermark.file.write_all_at(b"??", SLOT_BYTES + 12).expect("written");
         assert_eq!(read(), Some(point(9)));
         watermark.file.write_all_at(b"?", 0).expect("written");
-        assert_eq!(Watermark::read(&path).expect_err("none is whole").kind(), ErrorKind::InvalidData);
+        assert_eq!(Watermark::read(&path).expect_err("both are torn").kind(), ErrorKind::InvalidData);
         assert_eq!(
             Watermark::create(&path, point(3)).and_then(|_| Watermark::read(&path)).expect("recreated"),
             Some(point(3))

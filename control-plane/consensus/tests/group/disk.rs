@@ -25,7 +25,7 @@ impl SmallDisk {
             .output()?;
         if !mounted.status.success() {
             let reason = String::from_utf8_lossy(&mounted.stderr).into_owned();
-            eprintln!("skipped: a file system of its own cannot be mounted here: {reason}");
+            eprintln!("skipped: cannot mount a tmpfs: {reason}");
             return Ok(None);
         }
         Ok(Some(Self { at: at.to_owned() }))
@@ -78,15 +78,13 @@ async fn wait_for_disk_error(disk: &SmallDisk, replicas: &[Replica], changes: bo
             let _ = replicas[1 + n % 2].propose(&format!("k{n}={}", "x".repeat(50_000))).await;
         };
         tokio::select! {
-            reason = &mut stopped => break reason.context("it stops")?,
+            reason = &mut stopped => break reason.context("the replica did not stop")?,
             () = change, if changes => n += 1,
         }
     };
     ensure!(matches!(reason, Error::Disk { .. }), "{reason:?}");
     let text = reason.to_string();
-    for part in
-        ["the disk fails this replica at", "No space left on device", "free space there", "nothing that was"]
-    {
+    for part in ["disk error at", "No space left on device", "free space", "no acknowledged data is lost"] {
         ensure!(text.contains(part), "{part:?} is not in {text}");
     }
     ensure!(replicas[0].group.running() == Err(reason));
@@ -110,8 +108,8 @@ async fn a_full_disk_stops_one_replica_and_the_others_continue() -> Result<()> {
         leader(&replicas).await?;
         propose(&replicas[0], &format!("after={round}")).await?;
         wait_for_convergence(&replicas).await?;
-        ensure!(replicas[0].value("during")? == Some(format!("={round}.19")), "it has caught up");
-        ensure!(!replicas[0].is_leader(), "the others lead");
+        ensure!(replicas[0].value("during")? == Some(format!("={round}.19")), "the replica caught up");
+        ensure!(!replicas[0].is_leader(), "another replica is the leader");
     }
     for replica in replicas {
         replica.stop().await;
@@ -131,7 +129,7 @@ async fn a_failed_background_flush_stops_the_replica() -> Result<()> {
     replicas[0].run(|group| async move { group.compact().await }).await?;
     wait_for_disk_error(&disk, &replicas, false).await?;
     let full = replicas.remove(0);
-    eventually("another leads", async || Ok(replicas.iter().any(Replica::is_leader))).await?;
+    eventually("a new leader is elected", async || Ok(replicas.iter().any(Replica::is_leader))).await?;
     propose(&replicas[0], "k=2").await?;
     let full = full.kill().await;
     disk.free()?;

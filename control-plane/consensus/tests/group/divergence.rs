@@ -13,16 +13,16 @@ async fn diverge(replica: &Replica, through: &Replica) -> Result<Error> {
     replica.machine.wrong.store(true, Ordering::Relaxed);
     // The outcome may be unknown if the leader is the replica that stops.
     let _ = through.propose("parted=1").await;
-    let reason = tokio::time::timeout(TIMEOUT, replica.group.stopped()).await.context("it stops")?;
+    let reason = tokio::time::timeout(TIMEOUT, replica.group.stopped()).await.context("it did not stop")?;
     ensure!(matches!(reason, Error::Diverged { .. }), "{reason:?}");
     ensure!(replica.group.running() == Err(reason.clone()));
     ensure!(replica.group.fault() == Some(reason.clone()));
-    eventually("it reports no leader", async || {
+    eventually("the replica reports no leader", async || {
         Ok(replica.group.leadership().borrow().leader.is_none() && !replica.is_leader())
     })
     .await?;
     let text = reason.to_string();
-    ensure!(text.contains("differs from that of a majority of the voters at index"), "{text}");
+    ensure!(text.contains("differs from the majority's at index"), "{text}");
     ensure!(text.contains("revoqctl cluster remove NODE"), "{text}");
     Ok(reason)
 }
@@ -45,7 +45,7 @@ async fn a_diverged_follower_stops_permanently() -> Result<()> {
     ensure!(replicas[at].is_leader() && replicas[at].group.status().term == term);
 
     let wrong = replicas.remove(follower).kill().await;
-    let again = wrong.start().await.err().context("it must not start again")?;
+    let again = wrong.start().await.err().context("a diverged replica must not restart")?;
     ensure!(again.to_string() == reason.to_string(), "{again}");
     wait_for_convergence(&replicas).await
 }
@@ -108,7 +108,7 @@ async fn snapshots_and_restarts_are_not_divergence() -> Result<()> {
         replicas.push(stopped.start().await?);
         leader(&replicas).await?;
         wait_for_convergence(&replicas).await?;
-        eventually("they are compared", async || {
+        eventually("no divergence is reported", async || {
             Ok(replicas.iter().all(|replica| replica.group.status().differing.is_empty()))
         })
         .await?;

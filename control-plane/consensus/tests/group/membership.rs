@@ -20,10 +20,10 @@ async fn a_replica_behind_the_purged_log_gets_a_snapshot() -> Result<()> {
     }
     let compacted = replicas[0].group.changes(0, 1);
     let Err(Error::Compacted { oldest }) = compacted else { anyhow::bail!("{compacted:?}") };
-    ensure!(oldest > 300, "kept from {oldest}");
+    ensure!(oldest > 300, "the oldest change is {oldest}");
     let kept = replicas[0].group.changes(oldest - 1, usize::MAX)?;
-    ensure!(kept.last().is_some_and(|(_, row)| row == b"k399=399"), "{} kept", kept.len());
-    ensure!((40..=50).contains(&kept.len()), "{} kept", kept.len());
+    ensure!(kept.last().is_some_and(|(_, row)| row == b"k399=399"), "{} changes", kept.len());
+    ensure!((40..=50).contains(&kept.len()), "{} changes", kept.len());
 
     for node in [2, 3] {
         let replica = Replica::start(compacting(node), &root.path().join(node.to_string()), None).await?;
@@ -35,9 +35,9 @@ async fn a_replica_behind_the_purged_log_gets_a_snapshot() -> Result<()> {
     }
     wait_for_convergence(&replicas).await?;
     for replica in &replicas[1..] {
-        ensure!(replica.value("k0")? == Some("=0".to_owned()), "the snapshot has what the log lost");
+        ensure!(replica.value("k0")? == Some("=0".to_owned()), "the snapshot has the purged entries");
         let restored = lock(&replica.machine.restored).clone();
-        ensure!(restored.len() >= 2, "told of the start and of the snapshot: {restored:?}");
+        ensure!(restored.len() >= 2, "restored at startup and from the snapshot: {restored:?}");
         let published = lock(&replica.machine.published).len();
         ensure!(published < 100, "{published} events were published after the snapshot");
     }
@@ -118,11 +118,11 @@ async fn a_learner_that_responded_once_and_fell_behind_is_not_promoted() -> Resu
             })
             .await
     };
-    ensure!(!add(&replicas[0], 2).await?, "one of the two is down");
+    ensure!(!add(&replicas[0], 2).await?, "one learner is down");
     eventually("the second replica has responded", async || Ok(second.group.status().applied > 0)).await?;
     let second = second.kill().await;
     propose(&replicas[0], "k=1").await?;
-    ensure!(!add(&replicas[0], 1).await?, "it lacks an entry");
+    ensure!(!add(&replicas[0], 1).await?, "the learner lacks an entry");
     ensure!(replicas[0].group.progress().voter_sets == [[1]]);
 
     replicas.extend([second.start().await?, third.start().await?]);
@@ -157,7 +157,7 @@ async fn a_removed_replica_no_longer_counts() -> Result<()> {
     let last = replicas[0].run(move |group| async move { group.remove_replica(own).await }).await;
     ensure!(matches!(last, Err(Error::Membership(_))), "{last:?}");
     let again = replicas[0].run(move |group| async move { group.remove_replica(node).await }).await;
-    ensure!(again.is_ok(), "removing what is gone is a success: {again:?}");
+    ensure!(again.is_ok(), "removing a non-member succeeds: {again:?}");
     Ok(())
 }
 
@@ -172,7 +172,7 @@ async fn a_restart_works_after_the_log_is_purged() -> Result<()> {
     let mut replicas = replicas;
     let dead = replicas.remove(0).kill().await;
     let replica = dead.start().await?;
-    ensure!(*lock(&replica.machine.restored) == [applied], "the state is where it was");
+    ensure!(*lock(&replica.machine.restored) == [applied], "the applied index is unchanged");
     propose(&replica, "k=1").await?;
     ensure!(replica.value("k19")? == Some("=299".to_owned()));
     let slow = Duration::from_millis(1);
@@ -194,14 +194,14 @@ async fn a_replica_that_reuses_an_address_rejects_requests_for_its_predecessor()
     for n in 0..50 {
         propose(&replicas[n % 2], &format!("k{n}={n}")).await?;
     }
-    ensure!(replicas.iter().all(|replica| replica.group.running().is_ok()), "one has stopped");
-    ensure!(!fresh.group.is_initialized(), "it accepted entries addressed to its predecessor");
+    ensure!(replicas.iter().all(|replica| replica.group.running().is_ok()), "a replica stopped");
+    ensure!(!fresh.group.is_initialized(), "the new replica accepted its predecessor's entries");
     // Stop another member. The new replica must not complete a majority.
     let other = (0..2).find(|n| !replicas[*n].is_leader()).unwrap_or(0);
     let gone = replicas.remove(other).kill().await;
     let alone = replicas[0].propose("alone=1").await;
     ensure!(matches!(alone, Err(Error::NoLeader | Error::Unknown(_))), "{alone:?}");
-    ensure!(!fresh.group.is_initialized(), "it accepted entries addressed to its predecessor");
+    ensure!(!fresh.group.is_initialized(), "the new replica accepted its predecessor's entries");
     replicas.push(gone.start().await?);
     leader(&replicas).await?;
 
@@ -227,6 +227,6 @@ async fn a_replica_whose_task_panics_stops() -> Result<()> {
     let stopped = replicas[is_leader].run(|group| async move { group.stopped().await });
     let reason = tokio::time::timeout(TIMEOUT, stopped).await?;
     ensure!(matches!(reason, Error::Stopped(_)), "{reason:?}");
-    ensure!(replicas[is_leader].group.running() == Err(reason), "it says that it runs");
+    ensure!(replicas[is_leader].group.running() == Err(reason), "`running` reports the same reason");
     Ok(())
 }

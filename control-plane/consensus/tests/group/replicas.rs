@@ -18,8 +18,8 @@ async fn any_replica_accepts_commands_and_all_converge() -> Result<()> {
         for replica in &replicas {
             let before = if round == 0 { String::new() } else { format!("={}", round - 1) };
             let done = replica.propose(&format!("k{}={round}", replica.node)).await?;
-            ensure!(done.index > last, "indices grow");
-            ensure!(done.response == before.into_bytes(), "the response is of the command");
+            ensure!(done.index > last, "indexes increase");
+            ensure!(done.response == before.into_bytes(), "the response is the previous value");
             last = done.index;
         }
     }
@@ -45,7 +45,7 @@ async fn concurrent_commands_are_all_committed() -> Result<()> {
     }
     indices.sort_unstable();
     indices.dedup();
-    ensure!(indices.len() == 400, "each command has an index of its own");
+    ensure!(indices.len() == 400, "each command has a unique index");
     wait_for_convergence(&replicas).await?;
     ensure!(lock(&replicas[0].machine.published).len() == 400);
     Ok(())
@@ -70,8 +70,8 @@ async fn submitted_commands_keep_their_order() -> Result<()> {
     });
     let mut done = outcomes.await?;
     done.reverse();
-    ensure!(done.windows(2).all(|pair| pair[0].index < pair[1].index), "in the order of the calls");
-    ensure!(done[399].response == b"=398", "each saw the one before");
+    ensure!(done.windows(2).all(|pair| pair[0].index < pair[1].index), "in submission order");
+    ensure!(done[399].response == b"=398", "each command sees the previous one");
 
     let other = &replicas[(at + 1) % 3];
     let refused = other.run(|group| async move { group.submit("k=1".into()).await.map(drop) }).await;
@@ -102,7 +102,7 @@ async fn a_command_submitted_without_a_quorum_is_not_falsely_acknowledged() -> R
     wait_for_convergence(&replicas).await?;
     let written = replicas[0].value("k")?;
     match submitted.await {
-        Ok(_) => ensure!(written.is_some(), "it was acknowledged"),
+        Ok(_) => ensure!(written.is_some(), "an acknowledged command was lost"),
         Err(error) => ensure!(matches!(error, Error::Unknown(_)), "{error:?}"),
     }
     Ok(())
@@ -244,9 +244,9 @@ async fn unflushed_state_is_replayed_from_the_log_after_a_crash() -> Result<()> 
     copy_files(&root.path().join("1/rocksdb"), &copy.join("rocksdb"))?;
     std::fs::copy(root.path().join("1/durable"), copy.join("durable"))?;
     let crashed = Replica::start(config(1), &copy, None).await?;
-    eventually("the log is applied again", async || Ok(crashed.group.status().applied > expected.applied))
+    eventually("the log is replayed", async || Ok(crashed.group.status().applied > expected.applied))
         .await?;
-    ensure!(crashed.machine.applied.load(Ordering::Relaxed) == 40, "all of it was applied again");
+    ensure!(crashed.machine.applied.load(Ordering::Relaxed) == 40, "every command was replayed");
     ensure!(crashed.group.changes(0, usize::MAX)? == replicas[0].group.changes(0, usize::MAX)?);
     ensure!(crashed.value("k39")? == Some("=39".to_owned()));
     propose(&replicas[0], "k=1").await?;
@@ -266,7 +266,7 @@ async fn an_oversized_command_is_rejected() -> Result<()> {
     let late = replicas[0].group.wait_applied(u64::MAX, Duration::from_millis(20)).await;
     ensure!(matches!(late, Err(Error::Late { .. })), "{late:?}");
     let applied = replicas[0].group.status().applied;
-    replicas[0].group.wait_applied(applied, TIMEOUT).await.context("already there")?;
+    replicas[0].group.wait_applied(applied, TIMEOUT).await.context("the index is already applied")?;
     Ok(())
 }
 

@@ -43,10 +43,10 @@ async fn a_stopped_replica_gets_a_snapshot_and_does_not_block_purging() -> Resul
     let mut replicas = cluster_with(root.path(), 3, by_bytes).await?;
     let at = leader(&replicas).await?;
     let stopped = replicas.remove((at + 1) % 3).kill().await;
-    let is_leader = replicas.iter().find(|replica| replica.is_leader()).context("it still leads")?;
+    let is_leader = replicas.iter().find(|replica| replica.is_leader()).context("no leader")?;
     let peak = flood(is_leader, 20_000_000).await?;
     // The bound allows for entries appended before the leader detects the failure.
-    ensure!(peak < 10_000_000, "the log took {peak} bytes");
+    ensure!(peak < 10_000_000, "the log grew to {peak} bytes");
     replicas.push(stopped.start().await?);
     wait_for_convergence(&replicas).await?;
     eventually("all logs are short", async || {
@@ -57,7 +57,7 @@ async fn a_stopped_replica_gets_a_snapshot_and_does_not_block_purging() -> Resul
     let bytes = replicas[2].group.status().log_bytes;
     let replica = replicas.remove(2).stop().await.start().await?;
     let found = replica.group.status().log_bytes;
-    ensure!(found.abs_diff(bytes) < LOG_BYTES_MAX / 2, "{found} bytes after a start, {bytes} before");
+    ensure!(found.abs_diff(bytes) < LOG_BYTES_MAX / 2, "{found} bytes after a restart, {bytes} before");
     Ok(())
 }
 
@@ -103,11 +103,12 @@ async fn a_slow_replica_gets_a_snapshot_and_does_not_block_purging() -> Result<(
     let peak = flood(&replicas[0], 40_000_000).await?;
     slow.store(false, Ordering::Relaxed);
     // The bound allows for entries appended while the last request to the slow replica is in flight.
-    ensure!(peak < 20_000_000, "the log took {peak} bytes");
+    ensure!(peak < 20_000_000, "the log grew to {peak} bytes");
     wait_for_convergence(&replicas).await
 }
 
-/// Keeps no change rows, so that the state holds each value once, and keeps its leader on a busy machine.
+/// Returns a configuration with almost no change rows, so that the state holds each value once, and with
+/// election timeouts long enough for a busy machine.
 fn steady(node: u64) -> Config {
     let (election_min, election_max) = (Duration::from_secs(10), Duration::from_secs(15));
     Config { changes_kept: 1, election_min, election_max, ..by_bytes(node) }
@@ -186,6 +187,6 @@ async fn a_replica_that_applies_slowly_stops_appending() -> Result<()> {
     let bytes = slow.group.status().log_bytes;
     slow.machine.paused.store(false, Ordering::Relaxed);
     flooded?;
-    ensure!(bytes < 4 * LOG_BYTES_MAX, "its log took {bytes} bytes");
+    ensure!(bytes < 4 * LOG_BYTES_MAX, "the slow replica's log grew to {bytes} bytes");
     wait_for_convergence(&replicas).await
 }

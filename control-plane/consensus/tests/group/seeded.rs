@@ -24,20 +24,20 @@ async fn a_seeded_group_starts_with_the_given_rows() -> Result<()> {
 
     let mut first = Replica::start(config(1), &dir, None).await?;
     for _ in 0..2 {
-        ensure!(first.group.is_initialized(), "it has a group");
-        eventually("it leads", async || Ok(first.is_leader())).await?;
-        ensure!(first.propose("new=3").await?.index > INDEX, "its log goes on");
-        ensure!(first.value("kept")?.as_deref() == Some("=1") && first.value("lost")?.is_none(), "its rows");
-        ensure!(matches!(first.group.changes(INDEX - 1, 1), Err(Error::Compacted { .. })), "none before it");
+        ensure!(first.group.is_initialized(), "the group exists");
+        eventually("the replica is the leader", async || Ok(first.is_leader())).await?;
+        ensure!(first.propose("new=3").await?.index > INDEX, "the log continues after the seed");
+        ensure!(first.value("kept")?.as_deref() == Some("=1") && first.value("lost")?.is_none());
+        ensure!(matches!(first.group.changes(INDEX - 1, 1), Err(Error::Compacted { .. })));
         first = first.kill().await.start().await?;
     }
     let second = Replica::start(config(2), &root.path().join("2"), None).await?;
     let address = second.address.clone();
-    eventually("it leads", async || Ok(first.is_leader())).await?;
+    eventually("the replica is the leader", async || Ok(first.is_leader())).await?;
     first.run(|group| async move { group.add_replica(2, &address).await }).await?;
     let last = first.propose("new=4").await?.index;
     second.run(|group| async move { group.wait_applied(last, TIMEOUT).await }).await?;
-    ensure!(second.value("kept")?.as_deref() == Some("=1"), "the other one has the rows too");
+    ensure!(second.value("kept")?.as_deref() == Some("=1"), "the new replica has the seeded rows");
     ensure!(second.group.status().digest == first.group.status().digest, "the states are the same");
     Ok(())
 }

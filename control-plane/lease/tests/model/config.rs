@@ -18,24 +18,25 @@ pub(crate) enum Fault {
     NoQuorum,
     /// `Watcher::next_grant` does not wait for the events up to the grant's commit index.
     GrantOvertakes,
-    /// `Leases::elected` does not presume that nodes hold leases.
+    /// `LeaseTracker::elected` does not presume that nodes hold leases.
     OldLeasesForgotten,
     /// The broker's clock lags by one tick more than `with_margin` allows.
     ClockBeyondMargin,
-    /// `Leases::covers` is not checked: a replica that believes it is the leader evaluates the fence of any
-    /// revision that it has applied.
+    /// `LeaseTracker::covers` is not checked: a replica that believes it is the leader evaluates the fence of
+    /// any revision that it has applied.
     DeposedAnswers,
     /// `apply::events` acknowledges after updating the view, but before shutting the gates.
     AckBeforeSweep,
-    /// `Freshness::grant` measures the lease from the receipt of the grant.
+    /// `LeaseFreshness::grant` measures the lease from the receipt of the grant.
     FreshFromReceipt,
     /// Only `lease::watch` checks for expiry. The packet path (`Connection::shut_by`) does not.
     TimerOnly,
-    /// `Leases::standing` ignores the grace period.
+    /// `LeaseTracker::fence_status` ignores the grace period.
     GraceForgotten,
     /// `Incarnation::lease_ends` ignores renewals whose proof is still in progress.
     UnprovenForgotten,
-    /// `Leases::acknowledge` ends all other processes of the node, regardless of when they were seen alive.
+    /// `LeaseTracker::acknowledge` ends all other processes of the node, regardless of when they were seen
+    /// alive.
     AckEndsAnyOther,
     /// A node's next process starts while its predecessor is still serving.
     ProcessesOverlap,
@@ -43,11 +44,11 @@ pub(crate) enum Fault {
     GrantOfAnotherProcess,
     /// Each watch stream of a process restarts the renewal sequence at 1.
     SequenceOfStream,
-    /// `Leases::renew` queues a renewal that is already pending.
+    /// `LeaseTracker::renew` queues a renewal that is already pending.
     DuplicateQueued,
-    /// `Leases::led` accepts a proof that started in an earlier term of this replica.
+    /// `LeaseTracker::record_proof` accepts a proof that started in an earlier term of this replica.
     EarlierProofCounts,
-    /// `Leases::led` accepts a proof from a term that the keeper has not learned of yet.
+    /// `LeaseTracker::record_proof` accepts a proof from a term that the keeper has not learned of yet.
     LaterProofCounts,
     /// `Api::remove_exited` removes a node because a new one has the same name.
     TrustsNames,
@@ -85,7 +86,7 @@ pub(crate) struct Config {
     pub(crate) acks_late: bool,
     /// Broker processes may be killed or shut down gracefully, and then restart.
     pub(crate) restarts: bool,
-    /// Broker processes may exit for good, and new nodes may report them as exited.
+    /// Broker processes may exit permanently, and new nodes may report them as exited.
     pub(crate) successors: bool,
     /// Leadership proofs take time, interleave with other steps, and may fail.
     pub(crate) proofs_late: bool,

@@ -1,10 +1,10 @@
 //! An exhaustive model check of leases, the watch stream and fences, over every reachable state of small
 //! configurations.
 //!
-//! It models `revoq_lease::Leases` and `Freshness`, `control/src/lease` (keeper, fences), `control/src/watch`
-//! (watcher, outbound), `Group::prove_leadership`, and the broker's `watch` (stream, apply). Each field and
-//! step names the code that it models. This is the abstract counterpart of `src/model.rs`, which runs random
-//! walks over the real code.
+//! It models `revoq_lease::LeaseTracker` and `LeaseFreshness`, `control/src/lease` (keeper, fences),
+//! `control/src/watch` (watcher, outbound), `Group::prove_leadership`, and the broker's `watch` (stream,
+//! apply). Each field and step names the code that it models. This is the abstract counterpart of
+//! `src/model.rs`, which runs random walks over the real code.
 //!
 //! The invariant: once the fence of a revision is complete, no broker serves a client that the revision
 //! denies.
@@ -68,7 +68,7 @@ fn assert_counterexample(config: Config) {
         .join();
     let states = checker.unique_state_count();
     let path = checker.discovery(INVARIANT);
-    let path = path.unwrap_or_else(|| panic!("{:?} is not found in {states} states", config.fault));
+    let path = path.unwrap_or_else(|| panic!("{:?} was not found in {states} states", config.fault));
     println!("{:?}: a counterexample of {} steps", config.fault, path.clone().into_actions().len());
     println!("{path}");
 }
@@ -79,13 +79,13 @@ const RESTARTS: Config = Config { restarts: true, ..ONE_BROKER };
 const SUCCESSORS: Config = Config { successors: true, acks_late: true, ..ONE_BROKER };
 
 const TRACKED: &[Reachable] = &[
-    ("a fence is complete by acks, and the broker serves", |_, world| {
+    ("acks complete a fence while the broker is serving", |_, world| {
         world.fenced > 0 && world.fenced == world.log && world.brokers[0].fresh > 0
     }),
-    ("a fence is complete by expiry, and the broker is cut off", |_, world| {
+    ("expiry completes a fence while the broker is partitioned", |_, world| {
         world.brokers[0].history == History::Fenced
     }),
-    ("it serves again", |_, world| world.brokers[0].history == History::Healed),
+    ("a fenced broker serves again", |_, world| world.brokers[0].history == History::Healed),
     ("two leader changes", |_, world| world.elections == 3 && world.brokers[0].fresh > 0),
 ];
 
@@ -101,12 +101,12 @@ fn is_unconfirmed(protocol: &Protocol, world: &World) -> bool {
 }
 
 #[test]
-fn two_brokers() {
+fn the_invariant_holds_with_two_brokers() {
     check("two brokers", Config::MAIN, &[]);
 }
 
 #[test]
-fn two_brokers_with_grace() {
+fn the_invariant_holds_with_a_grace_period() {
     check("two brokers with grace", Config { grace: Grace::Bounded(1), ..Config::MAIN }, &[]);
 }
 
@@ -122,29 +122,30 @@ fn expected_states_are_reachable() {
 }
 
 #[test]
-fn a_replica_misses_an_election() {
+fn the_invariant_holds_if_a_replica_misses_an_election() {
     check("votes", Config { votes: true, acks_late: true, ..ONE_BROKER }, &[]);
 }
 
 #[test]
-fn two_renewals_in_flight() {
+fn the_invariant_holds_with_two_renewals_in_flight() {
     check("two renewals", Config { renewals: 2, ..ONE_BROKER }, &[]);
 }
 
 #[test]
-fn proofs_that_take_time_and_fail() {
+fn the_invariant_holds_with_slow_and_failing_proofs() {
     check("late proofs", LATE_PROOFS, &[]);
 }
 
 #[test]
-fn processes_that_crash_or_shut_down() {
+fn the_invariant_holds_across_crashes_and_shutdowns() {
     check("restarts", RESTARTS, &[]);
 }
 
 #[test]
 fn successors_report_exited_processes() {
     check("successors", SUCCESSORS, &[]);
-    // With an unbounded grace period, only an exit proof can complete a fence that the broker has not confirmed.
+    // With an unbounded grace period, only an exit proof can complete a fence that the broker has not
+    // confirmed.
     let proved: &[Reachable] = &[("an exit proof completes a fence", |_, world| {
         world.brokers[0].removed && world.brokers[0].swept < world.fenced
     })];
@@ -152,7 +153,7 @@ fn successors_report_exited_processes() {
 }
 
 #[test]
-fn larger_configurations() {
+fn the_invariant_holds_in_larger_configurations() {
     if is_long() {
         check("two brokers, late acks", Config { acks_late: true, ..Config::MAIN }, &[]);
         check("restarts, late acks", Config { acks_late: true, ..RESTARTS }, &[]);

@@ -25,7 +25,7 @@ pub(crate) enum Step {
     Elect { replica: usize, voter: usize },
     /// A replica's Raft state learns of the last election.
     LearnTerm(usize),
-    /// `Liaison::follow` reports a leadership change to `LeaseKeeper`: `elected` or `deposed`.
+    /// `LeaderRelay::follow` reports a leadership change to `LeaseKeeper`: `elected` or `deposed`.
     NotifyKeeper(usize),
     /// The leader's process crashes and restarts.
     Crash(usize),
@@ -42,15 +42,15 @@ pub(crate) enum Step {
     Receive { replica: usize, id: RenewalId },
     /// An instant proof grants a renewal: `LeaseKeeper::serve`.
     Prove { replica: usize, id: RenewalId },
-    /// A slow proof starts: `Leases::begin_proof`, `Group::prove_leadership`.
+    /// A slow proof starts: `LeaseTracker::begin_proof`, `Group::prove_leadership`.
     Begin(usize),
     /// A quorum confirms the proof.
     Confirm(usize),
-    /// `Leases::proved`. The grants are now in flight.
+    /// `LeaseTracker::complete_proof`. The grants are now in flight.
     Finish(usize),
-    /// `Leases::failed`.
+    /// `LeaseTracker::fail_proof`.
     Fail(usize),
-    /// A grant reaches the broker: `Watcher::next_grant`, `Stream::handle_grant`, `Freshness::grant`.
+    /// A grant reaches the broker: `Watcher::next_grant`, `Stream::handle_grant`, `LeaseFreshness::grant`.
     Grant { broker: usize, slot: usize },
     /// Fault only: `lease::watch` notices that the lease and grace period have expired.
     Lapse(usize),

@@ -1,4 +1,4 @@
-//! The leader's lease tracker. Models `revoq_lease::Leases` (leases.rs, incarnation.rs, fence.rs).
+//! The leader's lease tracker. Models `revoq_lease::LeaseTracker` (leases.rs, incarnation.rs, fence.rs).
 use crate::config::{Config, Fault, Small};
 
 /// Maximum number of distinct revisions. All revisions before the last fence count as one.
@@ -76,8 +76,8 @@ impl Process {
         self.pending = [0; RENEWALS_MAX];
     }
 
-    /// `Incarnation::lease_ends` and `Leases::standing`: whether the process may serve with a view that lacks
-    /// `revision`.
+    /// `Incarnation::lease_ends` and `LeaseTracker::fence_status`: whether the process may serve with a view
+    /// that lacks `revision`.
     fn blocks(&self, revision: Small, config: &Config) -> bool {
         let pending = self.pending.iter().any(|left| *left > 0) && !config.has(Fault::UnprovenForgotten);
         let held = self.leases[..usize::from(revision)].iter().any(|left| *left > 0);
@@ -94,13 +94,14 @@ impl Process {
 /// A tracked node: `leases::TrackedNode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Node {
-    /// `TrackedNode::presumed` and `Leases::presumed_lease_end`: the remaining ticks of the presumed lease.
+    /// `TrackedNode::presumed` and `LeaseTracker::presumed_lease_end`: the remaining ticks of the presumed
+    /// lease.
     pub(crate) presumed: Small,
     /// `TrackedNode::incarnations`: the node's current process and its predecessor.
     pub(crate) processes: [Process; 2],
 }
 
-/// A leadership proof in progress, with its renewals: `leases::Batch` in `LeaseKeeper::serve`.
+/// A leadership proof in progress, with its renewals: `leases::RenewalBatch` in `LeaseKeeper::serve`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Proof {
     pub(crate) batch: u8,
@@ -110,7 +111,7 @@ pub(crate) struct Proof {
     pub(crate) confirmed: bool,
 }
 
-/// The tracker for one term of leadership: `leases::Leases` while `leading` is set.
+/// The tracker for one term of leadership: `leases::LeaseTracker` while `leading` is set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Tracker {
     /// `LeaderState::term` is out of date, because `LeaseKeeper` has not yet learned of a leadership change.
@@ -126,7 +127,7 @@ pub(crate) struct Tracker {
 }
 
 impl Tracker {
-    /// `Leases::elected`, followed by the first proof at commit index `floor`.
+    /// `LeaseTracker::elected`, followed by the first proof at commit index `floor`.
     pub(crate) fn elected(floor: Small, config: &Config) -> Tracker {
         let mut tracker = Tracker { floor, proven: floor, ..Tracker::default() };
         if !config.has(Fault::OldLeasesForgotten) {
@@ -153,7 +154,7 @@ impl Tracker {
         &mut self.nodes[id.broker].processes[id.process]
     }
 
-    /// `Leases::renew`.
+    /// `LeaseTracker::renew`.
     pub(crate) fn renew(&mut self, id: RenewalId, config: &Config) {
         let process = self.process(id);
         if process.ended {
@@ -168,7 +169,7 @@ impl Tracker {
         }
     }
 
-    /// `Leases::proved`, for one renewal. Returns whether it is granted.
+    /// `LeaseTracker::complete_proof`, for one renewal. Returns whether it is granted.
     pub(crate) fn proved(&mut self, id: RenewalId, commit: Small) -> bool {
         let process = self.process(id);
         let left = std::mem::take(&mut process.pending[id.slot]);
@@ -179,7 +180,7 @@ impl Tracker {
         left > 0
     }
 
-    /// `Leases::acknowledge`, from a broker's current process (0) or its predecessor (1).
+    /// `LeaseTracker::acknowledge`, from a broker's current process (0) or its predecessor (1).
     pub(crate) fn acknowledge(
         &mut self,
         (broker, process): (usize, usize),
@@ -205,7 +206,7 @@ impl Tracker {
         }
     }
 
-    /// `Leases::lift_presumption`.
+    /// `LeaseTracker::lift_presumption`.
     fn lift_presumption(&mut self, broker: usize, process: usize) {
         let node = &mut self.nodes[broker];
         if node.processes[process].acked >= self.floor {
@@ -216,7 +217,8 @@ impl Tracker {
         }
     }
 
-    /// Returns whether the fence is complete: `Leases::waiting` finds no node, and no node is `Unconfirmed`.
+    /// Returns whether the fence is complete: `LeaseTracker::pending_nodes` finds no node, and no node is
+    /// `Unconfirmed`.
     pub(crate) fn completes(&self, revision: Small, config: &Config) -> bool {
         let blocks =
             |node: &Node| node.presumed > 0 || node.processes.iter().any(|p| p.blocks(revision, config));

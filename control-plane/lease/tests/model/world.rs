@@ -11,7 +11,7 @@ pub(crate) const REPLICAS: usize = 3;
 pub(crate) struct Renewal {
     /// Remaining ticks of the lease and grace period, measured from when the renewal was sent.
     pub(crate) left: Small,
-    /// The commit index of the grant, `Granted::commit`. If there are several grants, the lowest.
+    /// The commit index of the grant, `LeaseGrant::commit`. If there are several grants, the lowest.
     pub(crate) grant: Option<Small>,
 }
 
@@ -35,8 +35,8 @@ pub(crate) struct Broker {
     pub(crate) view: Small,
     /// The gates are shut for all revisions up to this one: `apply::events` has swept the registry.
     pub(crate) swept: Small,
-    /// `Freshness`: the remaining ticks of the lease and grace period. While any remain, the next device to
-    /// be denied is assumed to have a session, since it has had time to open one.
+    /// `LeaseFreshness`: the remaining ticks of the lease and grace period. While any remain, the next device
+    /// to be denied is assumed to have a session, since it has had time to open one.
     pub(crate) fresh: Small,
     /// The renewals of the current process and of its predecessor.
     pub(crate) renewals: [[Option<Renewal>; RENEWALS_MAX]; 2],
@@ -147,7 +147,7 @@ impl World {
                 self.trackers().for_each(|tracker| tracker.acknowledge((at, 0), swept, false, config));
             }
         }
-        // `Leases::exit`, on every replica as soon as the removal is committed.
+        // `LeaseTracker::exit`, on every replica as soon as the removal is committed.
         for (at, _) in self.brokers.into_iter().enumerate().filter(|(_, broker)| broker.removed) {
             self.trackers().for_each(|tracker| tracker.nodes[at] = Node::default());
         }

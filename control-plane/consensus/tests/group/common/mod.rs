@@ -56,7 +56,7 @@ impl Machine for KvMachine {
     }
 
     fn publish(&self, applied: u64, events: Vec<(u64, Vec<u8>)>) {
-        assert!(events.iter().all(|(index, _)| *index <= applied), "events come with what is applied");
+        assert!(events.iter().all(|(index, _)| *index <= applied), "only applied events are published");
         lock(&self.published).extend(events);
     }
 
@@ -104,7 +104,7 @@ impl Process {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.0.as_ref().expect("it runs until it is dropped").spawn(work)
+        self.0.as_ref().expect("the runtime exists until drop").spawn(work)
     }
 }
 
@@ -114,7 +114,7 @@ impl Drop for Process {
         // allowed.
         let runtime = self.0.take();
         let ending = std::thread::spawn(move || runtime.map(|runtime| runtime.shutdown_timeout(TIMEOUT)));
-        assert!(ending.join().is_ok(), "the tasks end");
+        assert!(ending.join().is_ok(), "the runtime shuts down");
     }
 }
 
@@ -172,7 +172,7 @@ impl Replica {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        self.process.spawn(work(self.group.clone())).await.expect("the work does not panic")
+        self.process.spawn(work(self.group.clone())).await.expect("the task does not panic")
     }
 
     pub(crate) async fn propose(&self, command: &str) -> Result<Proposed, Error> {
@@ -255,7 +255,7 @@ pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> Resul
     };
     match tokio::time::timeout(TIMEOUT, wait).await {
         Ok(done) => done.with_context(|| what.to_owned()),
-        Err(_) => bail!("not within {TIMEOUT:?}: {what}"),
+        Err(_) => bail!("timed out after {TIMEOUT:?} waiting until {what}"),
     }
 }
 
@@ -299,7 +299,7 @@ pub(crate) async fn leader(replicas: &[Replica]) -> Result<usize> {
 /// Retries a proposal until a leader accepts it. Fails if the outcome is unknown.
 pub(crate) async fn propose(replica: &Replica, command: &str) -> Result<Proposed> {
     let mut answer = None;
-    eventually("the command is taken", async || match replica.propose(command).await {
+    eventually("the command is accepted", async || match replica.propose(command).await {
         Ok(proposed) => {
             answer = Some(proposed);
             Ok(true)
@@ -308,12 +308,12 @@ pub(crate) async fn propose(replica: &Replica, command: &str) -> Result<Proposed
         Err(error) => Err(error.into()),
     })
     .await?;
-    answer.context("taken")
+    answer.context("the command was not accepted")
 }
 
 /// Waits until all replicas have applied the whole log, and checks that their digests match.
 pub(crate) async fn wait_for_convergence(replicas: &[Replica]) -> Result<()> {
-    eventually("all have applied everything", async || {
+    eventually("all replicas have applied the whole log", async || {
         let last = replicas.iter().map(|r| r.group.status().last_log).max();
         Ok(replicas.iter().all(|r| Some(r.group.status().applied) == last))
     })
