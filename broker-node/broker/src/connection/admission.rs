@@ -74,7 +74,8 @@ pub(super) struct Admitted {
 /// Authenticates and admits a client.
 ///
 /// On success, the client is registered, is allowed by a view loaded after its registration, and holds its
-/// client ID. It may publish to topics of the form `required` only under its own token. `who` is set to the client's device if that is known, even if the client is rejected.
+/// client ID. It may publish to topics that match the pattern `required` only under its own token. `owner` is
+/// set to the client's device if that is known, even if the client is rejected.
 pub(super) async fn admit(
     server: &Server,
     arrival: &Arrival,
@@ -101,7 +102,7 @@ pub(super) async fn admit(
     // Copy the ID, because a slice would keep the whole CONNECT packet in memory.
     let client_id = request.client_id.as_ref().map(ClientId::detached).or_else(|| assigned.clone());
     let client_id =
-        client_id.ok_or_else(|| Refused::new(ReasonCode::ClientIdentifierNotValid, "no client id"))?;
+        client_id.ok_or_else(|| Refused::new(ReasonCode::ClientIdentifierNotValid, "missing client ID"))?;
     let now = clock::now();
     let registered = access.registry.register(NewEntry {
         principal,
@@ -122,7 +123,7 @@ pub(super) async fn admit(
     rights.own_token = own_token.map(Arc::new);
     if !rights.may_connect() {
         server.metrics.denials.connect.inc();
-        return Err(Refused::new(ReasonCode::NotAuthorized, "a policy denies it"));
+        return Err(Refused::new(ReasonCode::NotAuthorized, "connection denied by policy"));
     }
     let (subscriptions, session) = match entry.keeping {
         Keeping::Node => {
@@ -160,7 +161,7 @@ fn own_token(
     if request.will.as_ref().is_some_and(|will| !own.allows(will.topic().as_str())) {
         return Err(Refused::new(
             ReasonCode::NotAuthorized,
-            "the will topic holds a token that is not the client's",
+            "the will topic contains a token that does not belong to this client",
         ));
     }
     Ok(own)
@@ -180,7 +181,7 @@ fn check_service(server: &Server, now: Now) -> Result<(), Refused> {
 }
 
 fn busy() -> Refused {
-    Refused::new(ReasonCode::ServerBusy, "the connection before has not ended yet")
+    Refused::new(ReasonCode::ServerBusy, "the previous connection with this client ID is still closing")
 }
 
 /// Claims the client ID in the message log. If the log knows of a credential change that this node has not
@@ -213,14 +214,14 @@ async fn claim_logged(
     claimed.map_err(|why| match why {
         NotHeld::Busy => busy(),
         NotHeld::NoAnswer => {
-            Refused::new(ReasonCode::ServerUnavailable, "the log of messages does not answer")
+            Refused::new(ReasonCode::ServerUnavailable, "the message log is not responding")
         }
         NotHeld::JudgeAgain => {
-            Refused::new(ReasonCode::ServerUnavailable, "this node has not heard of its credentials yet")
+            Refused::new(ReasonCode::ServerUnavailable, "this node is behind on credential changes")
         }
-        NotHeld::Full => Refused::new(ReasonCode::QuotaExceeded, "its tenant has too many sessions"),
+        NotHeld::Full => Refused::new(ReasonCode::QuotaExceeded, "the tenant has too many sessions"),
         NotHeld::Refused => {
-            Refused::new(ReasonCode::ClientIdentifierNotValid, "the log can have no such session")
+            Refused::new(ReasonCode::ClientIdentifierNotValid, "the message log rejected the session")
         }
     })
 }
@@ -257,7 +258,8 @@ pub(super) async fn principal(access: &Access, evidence: &Evidence) -> Result<Pr
         Evidence::Leaf { fingerprint, not_after, candidate } => (*fingerprint, *not_after, candidate),
     };
     // Skip the lookup for a certificate that is known to be denied, because rejected clients retry
-    // immediately and indefinitely. One that may be awaiting approval needs a lookup, whose result is cached.
+    // immediately and indefinitely. A certificate that may be awaiting approval still needs a lookup, whose
+    // result is cached.
     if let Some(denial) = access.view.load().denied(&fingerprint)
         && (denial.state != State::Suspended || candidate.is_none())
     {
@@ -275,7 +277,7 @@ pub(super) async fn principal(access: &Access, evidence: &Evidence) -> Result<Pr
         Found::Registered(principal) => Ok(principal),
         Found::Denied(state) => Err(denied(state)),
         Found::AwaitsApproval { tenant, device, id } => {
-            let text = format!("waits for approval; `revoqctl certificate reactivate {id}` lets it in");
+            let text = format!("awaiting approval; `revoqctl certificate reactivate {id}` approves it");
             Err(Refused { device: Some((tenant, device)), ..Refused::with_remedy(text) })
         }
         Found::NotTaken { why, device } => Err(Refused { device, ..Refused::with_remedy(why) }),
@@ -291,5 +293,5 @@ fn denied(state: State) -> Refused {
 pub(super) fn new_client_id() -> Result<ClientId, Refused> {
     let id = format!("revoq-{:032x}", rand::random::<u128>());
     ClientId::try_from(Bytes::from(id))
-        .map_err(|_| Refused::new(ReasonCode::UnspecifiedError, "no client id could be made"))
+        .map_err(|_| Refused::new(ReasonCode::UnspecifiedError, "cannot generate a client ID"))
 }

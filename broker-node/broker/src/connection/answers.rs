@@ -18,7 +18,7 @@ pub(super) enum Answer {
     Published(PublishToken, ReasonCode),
     /// The outcome of a PUBLISH that went to the message log.
     Logged(Option<PublishToken>, Acknowledgement),
-    /// Includes the filters to roll back because the message log rejected them.
+    /// A SUBACK, and the filters to roll back because the message log rejected them.
     Subscribed(StreamId, PacketId, Vec<ReasonCode>, Vec<TopicFilter>),
     Unsubscribed(StreamId, PacketId, Vec<ReasonCode>),
     /// The log has recorded the packet identifiers for these outgoing messages.
@@ -60,10 +60,10 @@ impl Delayed {
 
 impl Connection {
     /// Delivers a response immediately, or once `until` completes.
-    pub(super) fn answer(&mut self, now: Now, answer: Answer, until: Option<BoxFuture<'static, ()>>) {
+    pub(super) fn answer(&mut self, now: Now, response: Answer, until: Option<BoxFuture<'static, ()>>) {
         match until {
-            None => self.give(now, answer),
-            Some(until) => self.answers.push(Delayed::After(until, Some(answer))),
+            None => self.give(now, response),
+            Some(until) => self.answers.push(Delayed::After(until, Some(response))),
         }
     }
 

@@ -37,9 +37,9 @@ pub(super) struct Authentication {
 enum Stage {
     LookingUp(BoxFuture<'static, Result<Challenged, Refused>>),
     Challenged(Challenged),
-    /// Includes the server-final message.
+    /// The client is authenticated. Includes the server-final message.
     Proven(KnownPassword, Bytes),
-    /// Includes the device that the username belongs to, if known.
+    /// The client is rejected. Includes the device that the username belongs to, if known.
     Refused(Refused, Option<(TenantName, DeviceName)>),
 }
 
@@ -72,7 +72,7 @@ impl Connection {
         let stage = match self.authentication.take().map(|before| before.stage) {
             _ if request.begins => self.begin(request.data),
             Some(Stage::Challenged(challenged)) => self.go_on(now, challenged, &request.data),
-            _ => Stage::Refused(unproven("an answer to no challenge"), None),
+            _ => Stage::Refused(unproven("received a SCRAM response without a pending challenge"), None),
         };
         self.enter(now, request.client_id, stage);
     }
@@ -98,7 +98,7 @@ impl Connection {
     fn begin(&self, data: Bytes) -> Stage {
         if ClientFirst::parse(&data).is_none() {
             self.server.metrics.authentications.malformed.inc();
-            let text = "malformed message of SCRAM-SHA-256; channel binding is not supported";
+            let text = "malformed SCRAM-SHA-256 message; channel binding is not supported";
             return Stage::Refused(unproven(text), None);
         }
         let home = match (&self.attached, &self.arrival) {
@@ -130,7 +130,7 @@ impl Connection {
         let proof = challenged.verify(data);
         let Some(known) = known else {
             authentications.unknown.inc();
-            return Err(unproven("this username is unknown"));
+            return Err(unproven("unknown username"));
         };
         let wrong = |text| {
             authentications.wrong.inc();
@@ -138,16 +138,16 @@ impl Connection {
         };
         if matches!(known.verifier, Verifier::Mosquitto(_)) {
             return Err(wrong(
-                "its password is a hash of mosquitto, which SCRAM-SHA-256 cannot use; set it anew",
+                "the password is a Mosquitto hash, which SCRAM-SHA-256 cannot use; set the password again",
             ));
         }
         // An accepted client cannot change its identity, because the registry indexes it by that identity.
         let principal = self.attached.as_ref().map(|attached| &attached.registered.entry().principal);
         let own = principal.map(|principal| principal.secret.map(|secret| secret.fingerprint));
         if own.is_some_and(|own| own != Some(known.fingerprint)) {
-            return Err(wrong("another password than that of its session"));
+            return Err(wrong("re-authentication must use the session's password"));
         }
-        let address = self.address().ok_or_else(|| unproven("it is being decided about already"))?;
+        let address = self.address().ok_or_else(|| unproven("admission is already in progress"))?;
         let network = network(address.ip());
         let judged = self.server.access.proofs.judge(known.fingerprint, proof.is_some(), network, now.boot);
         // Use one reason code for all failures, so as not to reveal which usernames exist.
@@ -238,7 +238,7 @@ async fn look_up(access: Arc<Access>, home: Home, data: Bytes) -> Result<Challen
         None => Arc::new(FoundPassword::impossible(&first.username)),
     };
     let mut nonce = [0; NONCE_BYTES];
-    let no_nonce = |_| Refused::new(ReasonCode::UnspecifiedError, "no nonce could be made");
+    let no_nonce = |_| Refused::new(ReasonCode::UnspecifiedError, "cannot generate a nonce");
     rand::fill(&mut nonce).map_err(no_nonce)?;
     let nonce = STANDARD.encode(nonce);
     let (scram, challenge) = scram::Exchange::challenge(&first, &nonce, &password.salt, password.iterations);

@@ -10,7 +10,8 @@ use crate::clock;
 
 /// The minimum time between two searches of the registry, in milliseconds.
 const SHED_INTERVAL_MS: u64 = 20;
-/// A search frees this part of the limit in addition to the excess, so that the next is not due at once.
+/// A search frees the excess plus the limit divided by this value, so that the next search is not needed
+/// immediately.
 const HEADROOM_PART: usize = 8;
 
 impl Connection {

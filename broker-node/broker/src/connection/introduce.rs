@@ -10,9 +10,9 @@ use crate::clock;
 use crate::transport::{Arrival, Evidence, TopicToken};
 
 impl Connection {
-    /// Returns whether the client must send a token in its first topic: it sent no login, and has no certificate
-    /// or `is_required` is set. Returns `false` while the node accepts no new clients, so that the client gets
-    /// the usual rejection in CONNACK.
+    /// Returns whether the client must send a token in its first topic. This applies if it sent no login, and
+    /// either has no certificate or `is_required` is set. Returns `false` while the node accepts no new
+    /// clients, so that the client gets the usual rejection in CONNACK.
     pub(super) fn needs_topic_token(
         &self,
         arrival: &Arrival,

@@ -116,7 +116,7 @@ impl Connection {
         log.outflow.is_long() || self.held().is_some_and(|held| !held.shard().has_room())
     }
 
-    /// Like `waits_for_log`, but records the result for `was_held_back`.
+    /// Like `waits_for_log`, but records the result for `was_backpressured`.
     #[inline]
     pub(super) fn is_held_back(&mut self) -> bool {
         let waits = self.waits_for_log();
@@ -168,7 +168,7 @@ impl Connection {
                 Verdict::Now(accepted @ Acknowledgement::Accepted(_)) => {
                     self.acknowledge(now, token, accepted);
                 }
-                // It may end the connection, so the acknowledgements of earlier messages go first.
+                // This outcome may end the connection, so earlier messages are acknowledged first.
                 Verdict::Now(other) => {
                     self.answers.push(Delayed::logged(ready(Some(Answer::Logged(token, other))).boxed()));
                 }
@@ -199,7 +199,7 @@ impl Connection {
                 let refusals = if is_full { &limits.log_quota } else { &limits.log_message_size };
                 refusals.inc();
                 if token.is_none() || !entry.version.is_v5() {
-                    // The client cannot be told why, so the operator is.
+                    // The reason cannot be sent to the client, so record it for the operator.
                     let device =
                         entry.principal.device.clone().map(|name| (entry.principal.tenant.clone(), name));
                     self.tell(entry.address, Some(&entry.client_id), cause, device);
@@ -236,8 +236,8 @@ impl Connection {
         is_over
     }
 
-    /// Returns whether the session has room for messages from the log that have been waiting for it. Writing makes
-    /// room, and nothing else wakes the task if the client sends no acknowledgement.
+    /// Returns whether the session now has room for pending messages from the log. Writing makes room, and
+    /// nothing else wakes the task if the client sends no acknowledgement.
     pub(super) fn wants_logged(&mut self) -> bool {
         let (Some(log), Some(Attached { subscriptions, .. })) = (&self.log, &self.attached) else {
             return false;
@@ -431,14 +431,13 @@ impl Connection {
     }
 }
 
-/// Yields `answer` once the log has applied a request, or `None` if it has not because another connection
-/// owns the session.
+/// Yields `response` once the log has applied a request, or `None` if the request was not applied because
+/// another connection owns the session.
 fn done(logged: oneshot::Receiver<Logged>, answer: Answer) -> BoxFuture<'static, Option<Answer>> {
     logged.map(|logged| (logged.ok()?.outcome == Outcome::Done).then_some(answer)).boxed()
 }
 
-/// Yields the SUBACK once the log has responded for each filter. Filters that it rejected must be rolled
-/// back.
+/// Yields the SUBACK once the log has responded for each filter. Rejected filters must be rolled back.
 pub(super) async fn subscribed(
     (stream, packet_id): (StreamId, PacketId),
     mut reasons: Vec<ReasonCode>,
@@ -471,7 +470,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_each_topic_the_last_message_wins() {
+    fn the_newest_message_on_each_topic_wins() {
         let mut newest = Newest::default();
         let message = |topic: &str| {
             let (topic, properties) = (topic.parse().expect("a topic"), PublishProperties::default());

@@ -56,11 +56,11 @@ impl Said {
             SecretKind::Token => "the token",
         };
         if shown.device.is_some_and(|shown_device| (&shown.tenant, &shown_device) != (&tenant, &device)) {
-            let text = format!("{what} is of another device than the certificate");
+            let text = format!("{what} and the certificate belong to different devices");
             return Err(Refused::new(ReasonCode::NotAuthorized, text));
         }
         if bound.is_some() && bound.as_deref() != client_id.map(ClientId::as_str) {
-            let text = format!("{what} is for another client id");
+            let text = format!("{what} is bound to a different client ID");
             return Err(Refused::new(ReasonCode::ClientIdentifierNotValid, text));
         }
         Ok(Principal { tenant, device: Some(device), credential: shown.credential, secret: Some(secret) })
@@ -68,7 +68,7 @@ impl Said {
 }
 
 /// Verifies the credentials in CONNECT. Returns `None` if there are none or they are ignored. If they are
-/// invalid, the client is rejected, and `who` is set to their owner if known.
+/// invalid, the client is rejected, and `owner` is set to their device if known.
 pub(super) async fn said(
     server: &Server,
     arrival: &Arrival,
@@ -85,7 +85,7 @@ pub(super) async fn said(
         // Like an unknown username, a password without a username is ignored if the client has a certificate.
         return match &request.password {
             Some(password) if !password.is_empty() && shown.device.is_none() => {
-                Err(wrong("a password without a username"))
+                Err(wrong("password sent without a username"))
             }
             _ => Ok(None),
         };
@@ -103,7 +103,7 @@ pub(super) async fn said(
         User::Unknown if shown.device.is_some() => Ok(None),
         User::Unknown => {
             server.metrics.authentications.unknown.inc();
-            Err(wrong("this username is unknown, and it is no token"))
+            Err(wrong("unknown username or token"))
         }
     }
 }
@@ -115,7 +115,7 @@ pub(super) async fn token(
     who: &mut Option<(TenantName, DeviceName)>,
 ) -> Result<Said, Refused> {
     let unknown = |text: &str| Refused::new(ReasonCode::NotAuthorized, text);
-    let token = token.ok_or_else(|| unknown("the first topic has no token"))?;
+    let token = token.ok_or_else(|| unknown("the first topic contains no token"))?;
     let user = server.access.lookups.find_user(&TenantName::default(), token, clock::now().boot).await;
     match &*user.map_err(no_answer)? {
         User::Token(known) => {
@@ -171,9 +171,9 @@ fn wrong(text: &str) -> Refused {
 
 pub(super) fn no_answer(no_answer: NoAnswer) -> Refused {
     match no_answer {
-        NoAnswer::Busy => Refused::new(ReasonCode::ServerBusy, "too many look-ups under way"),
+        NoAnswer::Busy => Refused::new(ReasonCode::ServerBusy, "too many credential lookups in progress"),
         NoAnswer::Unavailable => {
-            Refused::new(ReasonCode::ServerUnavailable, "the control plane cannot be asked")
+            Refused::new(ReasonCode::ServerUnavailable, "the control plane is unreachable")
         }
     }
 }
@@ -211,11 +211,11 @@ mod tests {
     }
 
     #[test]
-    fn a_password_says_who_it_is_and_contradicts_no_certificate() {
-        let alone = Said::from(password(None)).beside(shown("default", None), None).expect("alone");
+    fn a_password_identifies_the_device_and_must_match_the_certificate() {
+        let alone = Said::from(password(None)).beside(shown("default", None), None).expect("a password alone should be accepted");
         assert_eq!(alone.fingerprints().collect::<Vec<_>>(), [Fingerprint([7; 32])]);
         assert_eq!((alone.tenant.as_str(), alone.credential), ("acme", Credential::Anonymous));
-        let beside = Said::from(password(None)).beside(shown("acme", Some("pump")), None).expect("beside");
+        let beside = Said::from(password(None)).beside(shown("acme", Some("pump")), None).expect("both name the same device");
         let fingerprints: Vec<_> = beside.fingerprints().collect();
         assert_eq!(fingerprints, [Fingerprint([8; 32]), Fingerprint([7; 32])]);
         for (tenant, device) in [("acme", "valve"), ("default", "pump")] {
@@ -230,9 +230,9 @@ mod tests {
             let client_id = client_id.map(|id| id.parse::<ClientId>().expect("a client id"));
             Said::from(password(Some("mine"))).beside(shown("default", None), client_id.as_ref())
         };
-        of(Some("mine")).expect("its own");
+        of(Some("mine")).expect("the bound client ID");
         for other in [Some("yours"), None] {
-            let refused = of(other).expect_err("another");
+            let refused = of(other).expect_err("a different client ID");
             assert_eq!(refused.reason, ReasonCode::ClientIdentifierNotValid);
         }
     }

@@ -226,9 +226,9 @@ impl Connection {
         let refusal = Refusal { time: now.millis(), address, device, client_id, cause: cause.to_owned() };
         let who = refusal.who();
         if self.server.access.refusals.note(refusal, network(address.ip()), now.boot) {
-            tracing::info!(address = %address.ip(), device = who, cause, "a client was refused");
+            tracing::info!(address = %address.ip(), device = who, cause, "client rejected");
         } else {
-            tracing::debug!(%address, device = who, cause, "a client was refused");
+            tracing::debug!(%address, device = who, cause, "client rejected");
         }
     }
 

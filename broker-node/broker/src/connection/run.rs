@@ -320,7 +320,7 @@ impl Connection {
             }
             // A session only emits these after admission.
             (Output::Publish { .. } | Output::Subscribe { .. } | Output::Unsubscribe { .. }, None) => {
-                tracing::error!("a session that was not let in wants to be served");
+                tracing::error!("the session emitted a request before the client was accepted");
                 self.session.handle_eof(tick);
             }
             (Output::Sending(exchanges), _) => self.name(now, &exchanges),
@@ -383,7 +383,7 @@ impl Connection {
             timer.at = at;
             timer.sleep.as_mut().reset(until);
         }
-        // Without cooperative budget, polling the timer only wakes the task again.
+        // Once tokio's cooperative budget is used up, polling the timer only wakes the task again.
         timer.is_armed = has_budget_remaining();
         if Pin::new(&mut timer.sleep).poll(cx).is_pending() {
             return false;
@@ -396,7 +396,7 @@ impl Connection {
     }
 
     fn due(&self, now: Now) -> Option<u64> {
-        // Silence proves nothing while the client is not being read.
+        // Suspend the session's timeouts during backpressure, because the client's packets are not read.
         let session = self.session.next_timeout().filter(|_| !self.was_held_back()).map(|tick| tick.0);
         let not_after = self.attached.as_ref().and_then(|attached| attached.registered.entry().not_after());
         let expiry = not_after

@@ -151,7 +151,7 @@ impl Attempt<'_> {
         peer: SocketAddr,
     ) -> Result<SocketAddr, NoConnection> {
         let named = proxy::read(socket).await.map_err(|fault| {
-            tracing::debug!(%peer, %fault, "closed");
+            tracing::debug!(%peer, %fault, "connection closed: no valid PROXY header");
             self.handshake.metrics.handshakes.no_proxy_header.inc();
             NoConnection::Closed
         })?;
@@ -248,9 +248,9 @@ impl Attempt<'_> {
         let refusal = Refusal { time: now.millis(), address, device, client_id: String::new(), cause };
         let who = refusal.who();
         if self.handshake.refusals.note(refusal, network(address.ip()), now.boot) {
-            tracing::info!(address = %address.ip(), device = who, cause = name, remedy, %error, "a handshake failed");
+            tracing::info!(address = %address.ip(), device = who, cause = name, remedy, %error, "handshake failed");
         } else {
-            tracing::debug!(%address, device = who, cause = name, %error, "a handshake failed");
+            tracing::debug!(%address, device = who, cause = name, %error, "handshake failed");
         }
     }
 }

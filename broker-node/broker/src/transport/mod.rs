@@ -33,7 +33,7 @@ pub(crate) enum Entrance {
 }
 
 impl Entrance {
-    /// Returns the listener's [`Layers::topic_token`] and [`Layers::topic_token_required`].
+    /// Returns the listener's `topic_token` and `topic_token_required` options.
     pub(crate) fn topic_token(&self) -> Option<(TopicToken, bool)> {
         match self {
             Entrance::Socket(_, _, layers) => {
@@ -64,7 +64,7 @@ impl Layers {
     }
 }
 
-/// What the transport proved about a client.
+/// The client's identity, as established by the transport handshake.
 #[derive(Debug)]
 pub(crate) enum Evidence {
     /// The client presented no certificate.
@@ -82,7 +82,7 @@ pub(crate) enum Evidence {
     Invalid(CertificateError),
 }
 
-/// How a client connected.
+/// A connected client's address, transport and handshake identity.
 pub(crate) struct Arrival {
     pub(crate) evidence: Evidence,
     pub(crate) address: SocketAddr,

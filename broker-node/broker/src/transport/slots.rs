@@ -56,8 +56,8 @@ impl Slots {
         })
     }
 
-    /// Takes a slot for a new connection, or counts the rejection and returns `None`. Without an address, the
-    /// per-address limits are applied later, by [`Slot::arrive`].
+    /// Acquires a permit for a new connection, or counts the rejection and returns `None`. Without an
+    /// address, the per-address limits are applied later, by [`ConnectionPermit::set_address`].
     pub(crate) fn take(self: &Arc<Slots>, address: Option<SocketAddr>) -> Option<Slot> {
         // Check this first, so that an address over its rate limit does not use up the node-wide rate.
         if address.is_some_and(|address| !self.is_due(address.ip())) {
@@ -96,7 +96,7 @@ impl Slots {
         self.rate_max.is_none() || self.rate.lock().admits(clock::tick(clock::now()), self.rate_max)
     }
 
-    /// Returns whether spoofed addresses could use up slots that others need: when many handshakes are in
+    /// Returns whether spoofed addresses could use up permits that others need: when many handshakes are in
     /// progress, or when per-address limits apply.
     pub(crate) fn are_precious(&self) -> bool {
         self.per_address_max > 0
@@ -110,8 +110,8 @@ impl Slot {
         &self.slots
     }
 
-    /// Applies the per-address limits once the address is known. If it exceeds its rate or connection limit,
-    /// counts the rejection and returns `false`.
+    /// Applies the per-address limits once the address is known. If the address exceeds its rate or
+    /// connection limit, counts the rejection and returns `false`.
     pub(super) fn arrive(&self, address: SocketAddr) -> bool {
         self.slots.is_due(address.ip()) && self.count(address.ip())
     }

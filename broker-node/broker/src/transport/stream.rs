@@ -38,7 +38,7 @@ impl Stream {
         }
     }
 
-    /// Writes part of `bytes`. A partial write must be continued: see [`Stream::is_midway`].
+    /// Writes part of `bytes`. A partial write must be continued: see [`Self::is_mid_frame`].
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
             Stream::Plain(socket) => Pin::new(socket).poll_write(cx, bytes),
@@ -99,7 +99,7 @@ impl Stream {
         }
     }
 
-    /// Puts back the data streams after [`Stream::take_data_streams`].
+    /// Puts back the data streams after [`Self::take_data_streams`].
     pub(crate) fn put_data_streams(&mut self, streams: Box<DataStreams>) {
         if let Stream::Quic(stream) = self {
             stream.data = Some(streams);
@@ -135,15 +135,15 @@ fn poll_read<S: AsyncRead + Unpin>(
 mod tests {
     use super::*;
 
-    /// The common transports must not pay for the size of the rare ones.
-    #[expect(dead_code, reason = "its size is looked at")]
+    /// The baseline for the size check: the rare transports must not make the stream type larger.
+    #[expect(dead_code, reason = "only its size is used")]
     enum WithoutTheOthers {
         Plain(TcpStream),
         Tls(Box<TlsStream<TlsSocket>>),
     }
 
     #[test]
-    fn the_transports_beside_tcp_and_tls_cost_an_idle_connection_nothing() {
+    fn other_transports_do_not_enlarge_tcp_and_tls_connections() {
         assert_eq!(size_of::<Stream>(), size_of::<WithoutTheOthers>());
         assert!(size_of::<WebSocket<TcpStream>>() <= 384, "{}", size_of::<WebSocket<TcpStream>>());
     }

@@ -23,12 +23,12 @@ const WRONG: [u8; 32] = [8; 32];
 /// Authentication Method and Authentication Data.
 fn properties(method: &str, data: &str) -> Vec<u8> {
     let properties = [&[0x15][..], &text(method), &[0x16], &text(data)].concat();
-    let length = u8::try_from(properties.len()).expect("short");
+    let length = u8::try_from(properties.len()).expect("the length should fit");
     [&[length][..], &properties].concat()
 }
 
 fn text(text: &str) -> Vec<u8> {
-    let length = u16::try_from(text.len()).expect("short");
+    let length = u16::try_from(text.len()).expect("the length should fit");
     [&length.to_be_bytes(), text.as_bytes()].concat()
 }
 
@@ -45,7 +45,7 @@ fn connect(data: &str) -> Vec<u8> {
 async fn refused(bench: &Bench, connect: &[u8]) -> u8 {
     let mut client = bench.socket().await;
     client.send(connect).await;
-    let (first, body) = client.receive().await.expect("an answer");
+    let (first, body) = client.receive().await.expect("a response");
     assert_eq!(first, 0x20, "CONNACK");
     assert_eq!(client.receive().await, None);
     body[1]
@@ -58,19 +58,19 @@ async fn log_in(bench: &Bench, username: &str, client_key: [u8; 32]) -> u8 {
     let (first, body) = client.receive().await.expect("a challenge");
     assert_eq!(first, 0xf0, "AUTH");
     let start = body.windows(2).position(|two| two == b"r=").expect("a nonce");
-    let challenge = std::str::from_utf8(&body[start..]).expect("it is text");
+    let challenge = std::str::from_utf8(&body[start..]).expect("valid UTF-8");
     let unproven = format!("c=biws,{}", challenge.split(',').next().expect("a nonce"));
     let signed = format!("n={username},r=x,{challenge},{unproven}");
     let mask = sign(&Key::new(HMAC_SHA256, digest(&SHA256, &client_key).as_ref()), signed.as_bytes());
     let proof: Vec<_> = client_key.iter().zip(mask.as_ref()).map(|(byte, mask)| byte ^ mask).collect();
     let last = format!("{unproven},p={}", STANDARD.encode(proof));
     client.send(&packet(0xf0, &[&[0x18][..], &properties(SCRAM, &last)].concat())).await;
-    let (first, body) = client.receive().await.expect("an answer");
+    let (first, body) = client.receive().await.expect("a response");
     assert_eq!(first, 0x20, "CONNACK");
     body[1]
 }
 
-/// Starts a node that knows the password of `pump` and cannot look up others.
+/// Starts a node that has cached the password of `pump` and cannot look up others.
 fn bench(limits: Limits) -> Bench {
     let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
     let mut stored_key = [0; 32];
@@ -96,7 +96,7 @@ fn told(bench: &Bench) -> Vec<(String, String, String)> {
 }
 
 #[tokio::test]
-async fn the_operator_is_told_who_does_not_authenticate_and_why() {
+async fn failed_authentications_are_recorded_with_device_and_cause() {
     let (log, _guard) = Log::listen(Level::INFO);
     let bench = bench(Limits::default());
     assert_eq!(refused(&bench, &connect("p=tls-exporter,,n=pump,r=x")).await, 0x87);
@@ -109,9 +109,9 @@ async fn the_operator_is_told_who_does_not_authenticate_and_why() {
     assert_eq!(log_in(&bench, "pump", RIGHT).await, 0);
     let told = told(&bench);
     let told: Vec<_> = told.iter().map(|(who, id, cause)| (&who[..], &id[..], &cause[..])).collect();
-    let (unknown, wrong) = (("", "a", "this username is unknown"), ("default/pump-7", "a", "wrong password"));
-    let malformed = "malformed message of SCRAM-SHA-256; channel binding is not supported";
-    let unasked = "the control plane cannot be asked";
+    let (unknown, wrong) = (("", "a", "unknown username"), ("default/pump-7", "a", "wrong password"));
+    let malformed = "malformed SCRAM-SHA-256 message; channel binding is not supported";
+    let unasked = "the control plane is unreachable";
     let first = [("", "a", malformed), ("", "a", unasked), ("", "", "Bad authentication method")];
     assert_eq!(told, [&first[..], &[unknown, wrong, unknown, wrong]].concat());
     let log = log.text();
@@ -122,7 +122,7 @@ async fn the_operator_is_told_who_does_not_authenticate_and_why() {
 }
 
 #[tokio::test]
-async fn what_is_no_scram_is_refused_at_once() {
+async fn malformed_scram_is_rejected_immediately() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     for data in ["", "n,,", "p=tls-exporter,,n=pump,r=x"] {
         assert_eq!(refused(&bench, &connect(data)).await, 0x87, "{data:?}");
@@ -131,7 +131,7 @@ async fn what_is_no_scram_is_refused_at_once() {
 }
 
 #[tokio::test]
-async fn without_the_control_plane_nobody_has_a_password() {
+async fn password_lookup_fails_without_the_control_plane() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     assert_eq!(refused(&bench, &connect("n,,n=pump,r=x")).await, 0x88);
     assert_eq!(bench.node.metrics.authentications.no_answer.get(), 1);
@@ -142,13 +142,13 @@ async fn without_the_control_plane_nobody_has_a_password() {
 }
 
 #[tokio::test]
-async fn who_guesses_is_delayed_unless_the_node_knows_the_password() {
+async fn guesses_are_rate_limited_but_a_cached_password_is_accepted() {
     let bench = bench(Limits::default());
     let guesses = &bench.node.metrics.limits.guesses;
     for _ in 0..12 {
         assert_eq!(log_in(&bench, "pump", WRONG).await, 0x87);
     }
-    assert!(guesses.get() > 0, "further ones are not looked at");
+    assert!(guesses.get() > 0, "further guesses should be rate limited");
     // Seconds may have passed on a busy machine.
     while log_in(&bench, "pump", RIGHT).await != 0 {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -157,11 +157,11 @@ async fn who_guesses_is_delayed_unless_the_node_knows_the_password() {
     while guesses.get() == before {
         assert_eq!(log_in(&bench, "pump", WRONG).await, 0x87);
     }
-    assert_eq!(log_in(&bench, "pump", RIGHT).await, 0, "the node knows it by now");
+    assert_eq!(log_in(&bench, "pump", RIGHT).await, 0, "the verified password should be cached");
 }
 
 #[tokio::test]
-async fn no_log_has_a_username_that_is_not_known() {
+async fn unknown_usernames_are_not_logged() {
     let (log, _guard) = Log::listen(Level::DEBUG);
     let bench = bench(Limits::default());
     assert_eq!(refused(&bench, &connect("n,,n=secret,r=x")).await, 0x88);
@@ -170,13 +170,13 @@ async fn no_log_has_a_username_that_is_not_known() {
 }
 
 #[tokio::test]
-async fn the_time_to_connect_ends_an_exchange() {
+async fn the_connect_timeout_ends_an_exchange() {
     let bench = bench(Limits { connect_timeout: Duration::from_millis(200), ..Limits::default() });
     let mut client = bench.socket().await;
     let start = Instant::now();
     client.send(&connect("n,,n=no such,r=x")).await;
     assert_eq!(client.receive().await.expect("a challenge").0, 0xf0);
-    let (first, body) = client.receive().await.expect("an answer");
+    let (first, body) = client.receive().await.expect("a response");
     assert_eq!((first, body[1]), (0x20, 0x87), "CONNACK");
     let took = start.elapsed();
     assert!(took >= Duration::from_millis(200) && took < Duration::from_secs(2), "{took:?}");

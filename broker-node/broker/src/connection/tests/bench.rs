@@ -72,7 +72,7 @@ impl Bench {
     ) -> Bench {
         let quic_streams_max = limits.quic_streams_max;
         let (leaf, certificate) = (self_signed_ca(), Arc::<ServerCertificate>::default());
-        let certified = CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("they fit");
+        let certified = CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("the key should match");
         certificate.set(certified, Vec::new());
         let node = new(limits, certificate);
         let view = view(changes);
@@ -86,7 +86,7 @@ impl Bench {
         let serve = |layers: Layers| {
             let socket =
                 bind("tests", "127.0.0.1:0".parse().expect("an address"), false).expect("a free port");
-            let address = socket.local_addr().expect("it is bound");
+            let address = socket.local_addr().expect("a local address");
             let server = node.server.clone();
             tokio::spawn(async move { tcp::serve(&server, socket, Arc::new(layers)).await });
             address
@@ -105,7 +105,7 @@ impl Bench {
         let serve_quic = |data_streams_max| {
             let socket =
                 bind_udp("tests", "127.0.0.1:0".parse().expect("an address"), false).expect("a free port");
-            let address = socket.local_addr().expect("it is bound");
+            let address = socket.local_addr().expect("a local address");
             let config = Arc::new(setup.config(Carries::Mqtt).expect("a configuration"));
             let secret = quic::Secret::new("bench", b"secret");
             let endpoint = quic::endpoint(socket, config, data_streams_max, &secret).expect("an endpoint");
@@ -121,7 +121,7 @@ impl Bench {
 
     pub(super) async fn tcp(&self, client_id: &str) -> Client<TcpStream> {
         let mut client = self.socket().await;
-        assert_eq!(client.connect(client_id).await, 0, "{client_id} is let in");
+        assert_eq!(client.connect(client_id).await, 0, "{client_id} should be accepted");
         client
     }
 
@@ -129,12 +129,12 @@ impl Bench {
     pub(super) async fn tcp_with(&self, client_id: &str, connect: Connect) -> (Client<TcpStream>, bool) {
         let mut client = self.socket().await;
         let (present, reason) = client.connect_with(client_id, connect).await;
-        assert_eq!(reason, 0, "{client_id} is let in");
+        assert_eq!(reason, 0, "{client_id} should be accepted");
         (client, present)
     }
 
     pub(super) async fn socket(&self) -> Client<TcpStream> {
-        Client { stream: TcpStream::connect(self.tcp).await.expect("it listens") }
+        Client { stream: TcpStream::connect(self.tcp).await.expect("connect failed") }
     }
 
     pub(super) async fn handshake(
@@ -163,7 +163,7 @@ impl Bench {
     pub(super) async fn until(&self, what: &str, mut predicate: impl FnMut(&Node) -> bool) {
         let start = Instant::now();
         while !predicate(&self.node) {
-            assert!(start.elapsed() < PATIENCE, "{what} does not come true");
+            assert!(start.elapsed() < PATIENCE, "timed out waiting for: {what}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -183,7 +183,7 @@ pub(super) async fn secure(
     address: SocketAddr,
     config: &Arc<rustls::ClientConfig>,
 ) -> std::io::Result<TlsStream<TcpStream>> {
-    let socket = TcpStream::connect(address).await.expect("it listens");
+    let socket = TcpStream::connect(address).await.expect("connect failed");
     let name = ServerName::try_from("localhost").expect("a name");
     TlsConnector::from(config.clone()).connect(name, socket).await
 }
@@ -195,8 +195,8 @@ pub(super) struct Client<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     pub(super) async fn send(&mut self, packet: &[u8]) {
-        self.stream.write_all(packet).await.expect("it is sent");
-        self.stream.flush().await.expect("it is sent");
+        self.stream.write_all(packet).await.expect("send failed");
+        self.stream.flush().await.expect("send failed");
     }
 
     /// Connects, and returns the CONNACK reason code.
@@ -218,7 +218,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             body.extend(b"\0\x04will\0\x04gone");
         }
         self.send(&packet(0x10, &body)).await;
-        let (first, body) = self.receive().await.expect("an answer");
+        let (first, body) = self.receive().await.expect("a response");
         assert_eq!(first, 0x20, "CONNACK");
         (body[0] == 1, body[1])
     }
@@ -234,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         body.extend(filter.as_bytes());
         body.push(options);
         self.send(&packet(0x82, &body)).await;
-        let (first, body) = self.receive().await.expect("an answer");
+        let (first, body) = self.receive().await.expect("a response");
         assert_eq!(first, 0x90, "SUBACK");
         body[3]
     }
@@ -273,7 +273,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Returns the first byte and body of the next packet, or `None` at the end of the stream.
     pub(super) async fn receive(&mut self) -> Option<(u8, Vec<u8>)> {
-        tokio::time::timeout(PATIENCE, self.receive_without_end()).await.expect("something comes")
+        tokio::time::timeout(PATIENCE, self.receive_without_end()).await.expect("timed out waiting for data")
     }
 
     async fn receive_without_end(&mut self) -> Option<(u8, Vec<u8>)> {
@@ -294,7 +294,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Expects a DISCONNECT with this reason, then the end of the stream.
     pub(super) async fn is_cut(&mut self, reason: u8) {
-        let (first, body) = self.receive().await.expect("a last word");
+        let (first, body) = self.receive().await.expect("DISCONNECT");
         assert_eq!((first, body.first().copied()), (0xe0, Some(reason)));
         assert_eq!(self.receive().await, None);
     }
@@ -308,7 +308,7 @@ pub(super) fn connect(client_id: &str) -> Vec<u8> {
 }
 
 fn short(length: usize) -> u8 {
-    u8::try_from(length).expect("short")
+    u8::try_from(length).expect("the length should fit")
 }
 
 pub(super) fn packet(first: u8, body: &[u8]) -> Vec<u8> {

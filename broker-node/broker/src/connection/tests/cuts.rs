@@ -28,51 +28,51 @@ fn with_authority() -> (Bench, Authority, Leaf) {
 }
 
 #[tokio::test]
-async fn a_suspended_certificate_is_cut_and_refused_and_let_in_again() {
+async fn a_suspended_certificate_is_cut_and_rejected_until_reactivated() {
     let (bench, authority, leaf) = with_authority();
     let other = authority.issue("urn:revoq:default:meter-2");
     for version in [&TLS12, &TLS13] {
         let (config, others) = (client(Some(&leaf), version), client(Some(&other), version));
-        let mut session = bench.handshake(&config).await.expect("it is accepted");
-        let mut bystander = bench.handshake(&others).await.expect("it is accepted");
+        let mut session = bench.handshake(&config).await.expect("handshake failed");
+        let mut bystander = bench.handshake(&others).await.expect("handshake failed");
         assert_eq!((session.connect("session").await, bystander.connect("bystander").await), (0, 0));
         assert_eq!(bench.apply(denied(&leaf)), 1);
         session.is_cut(0x98).await;
         bystander.ping().await;
         // Clients that give up after a TLS alert still reconnect after a CONNACK rejection.
-        let mut again = bench.handshake(&config).await.expect("it is only suspended");
+        let mut again = bench.handshake(&config).await.expect("a suspension is only reported in CONNACK");
         assert_eq!(again.connect("session").await, 0x87);
         assert_eq!(bench.apply(Change::Allowed(leaf.fingerprint())), 0);
-        let mut again = bench.handshake(&config).await.expect("it is accepted");
+        let mut again = bench.handshake(&config).await.expect("handshake failed");
         assert_eq!(again.connect("session").await, 0);
     }
 }
 
 #[tokio::test]
-async fn a_resumed_handshake_brings_no_suspended_certificate_in() {
+async fn resumption_does_not_admit_a_suspended_certificate() {
     let (bench, _, leaf) = with_authority();
     bench.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
     let config = client(Some(&leaf), &TLS13);
-    let mut session = bench.handshake(&config).await.expect("it is accepted");
+    let mut session = bench.handshake(&config).await.expect("handshake failed");
     assert_eq!(session.connect("session").await, 0);
     session.ping().await;
     bench.apply(denied(&leaf));
     session.is_cut(0x98).await;
-    let mut again = bench.handshake(&config).await.expect("a ticket resumes");
+    let mut again = bench.handshake(&config).await.expect("resumption failed");
     assert_eq!(again.connect("again").await, 0x87);
     assert_eq!(bench.node.metrics.handshakes.resumed.get(), 1);
 }
 
 #[tokio::test]
-async fn requiring_certificates_cuts_those_without() {
+async fn requiring_certificates_cuts_anonymous_clients() {
     let (bench, _, leaf) = with_authority();
-    let mut with = bench.handshake(&client(Some(&leaf), &TLS13)).await.expect("it is accepted");
+    let mut with = bench.handshake(&client(Some(&leaf), &TLS13)).await.expect("handshake failed");
     assert_eq!(with.connect("with").await, 0);
     let mut without = bench.tcp("without").await;
     assert_eq!(bench.apply(setting("client_certificate", "required")), 1);
     without.is_cut(0x87).await;
     with.ping().await;
-    let mut again = Client { stream: TcpStream::connect(bench.tcp).await.expect("it listens") };
+    let mut again = Client { stream: TcpStream::connect(bench.tcp).await.expect("connect failed") };
     assert_eq!(again.connect("again").await, 0x87);
 }
 
@@ -109,7 +109,7 @@ async fn nothing_passes_a_shut_gate() {
 }
 
 #[tokio::test]
-async fn what_was_sent_before_a_take_over_passes_unless_the_credential_ends() {
+async fn input_sent_before_a_takeover_is_processed_unless_the_credential_is_denied() {
     let bench = Bench::new(Limits::default(), [optional()]);
     let mut subscriber = bench.tcp("subscriber").await;
     subscriber.subscribe("t").await;
@@ -133,7 +133,7 @@ async fn what_was_sent_before_a_take_over_passes_unless_the_credential_ends() {
 }
 
 #[tokio::test]
-async fn a_lapsed_view_serves_nobody() {
+async fn no_client_is_served_after_the_grace_period() {
     let bench = Bench::new(Limits::default(), [optional()]);
     let (mut one, now) = (bench.tcp("one").await, clock::now());
     assert!(bench.node.access.serves_new(now));
@@ -149,24 +149,24 @@ async fn a_lapsed_view_serves_nobody() {
 }
 
 #[tokio::test]
-async fn a_session_ends_with_its_certificate() {
+async fn a_session_is_cut_when_its_certificate_expires() {
     let authority = Authority::new("devices");
     let known = authority.change("devices", State::Active, true);
     let bench = Bench::new(Limits::default(), [known, optional()]);
     let leaf = authority.issue_for("urn:revoq:default:meter-1", Duration::from_secs(2));
-    let mut session = bench.handshake(&client(Some(&leaf), &TLS13)).await.expect("it is accepted");
+    let mut session = bench.handshake(&client(Some(&leaf), &TLS13)).await.expect("handshake failed");
     assert_eq!(session.connect("session").await, 0);
     session.is_cut(0x87).await;
     assert_eq!(bench.node.metrics.cuts.of(Shut::Expired).get(), 1);
 }
 
 #[tokio::test]
-async fn the_will_of_a_cut_session_is_published_unless_told_otherwise() {
+async fn the_will_of_a_cut_session_follows_will_on_cut() {
     for (will_on_cut, expected) in [("true", true), ("false", false)] {
         let bench = Bench::new(Limits::default(), [optional(), setting("will_on_cut", will_on_cut)]);
         let mut witness = bench.tcp("witness").await;
         witness.subscribe("will").await;
-        let mut dying = Client { stream: TcpStream::connect(bench.tcp).await.expect("it listens") };
+        let mut dying = Client { stream: TcpStream::connect(bench.tcp).await.expect("connect failed") };
         // CONNECT with a will: topic `will`, payload `x`.
         dying.send(b"\x10\x1c\x00\x04MQTT\x05\x06\x00\x3c\x00\x00\x05dying\x00\x00\x04will\x00\x01x").await;
         assert_eq!(dying.receive().await.map(|(first, _)| first), Some(0x20));
@@ -176,15 +176,15 @@ async fn the_will_of_a_cut_session_is_published_unless_told_otherwise() {
             }
         });
         dying.is_cut(0x98).await;
-        bench.until("its end", |node| node.access.registry.len() == 1).await;
+        bench.until("the client to be gone", |node| node.access.registry.len() == 1).await;
         witness.send(&[0xc0, 0]).await;
-        let (first, _) = witness.receive().await.expect("a will or an answer");
+        let (first, _) = witness.receive().await.expect("a will or PINGRESP");
         assert_eq!(first & 0xf0 == 0x30, expected, "will_on_cut = {will_on_cut}");
     }
 }
 
 #[tokio::test]
-async fn the_closing_word_comes_after_what_the_client_has_not_read() {
+async fn disconnect_is_sent_after_pending_output() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     one.subscribe("t").await;
@@ -196,11 +196,11 @@ async fn the_closing_word_comes_after_what_the_client_has_not_read() {
     }
     // Only a server may send PINGRESP.
     one.send(&[0xd0, 0]).await;
-    bench.until("an end", |node| node.access.registry.len() == 1).await;
+    bench.until("the session to end", |node| node.access.registry.len() == 1).await;
     let mut last = None;
     while let Some(packet) = one.receive().await {
         last = Some(packet);
     }
-    let (first, body) = last.expect("messages, and a last word");
-    assert_eq!((first, body.first()), (0xe0, Some(&0x82)), "not cut short");
+    let (first, body) = last.expect("messages, then DISCONNECT");
+    assert_eq!((first, body.first()), (0xe0, Some(&0x82)), "the stream should end with DISCONNECT");
 }

@@ -16,11 +16,11 @@ const MESSAGES_MAX: usize = 8 * 50 * 10;
 /// Builds an MQTT 5.0 PUBLISH without its fixed header.
 fn body(figure: &str, value: &str) -> Vec<u8> {
     let topic = format!("$SYS/broker/{figure}");
-    let len = u8::try_from(topic.len()).expect("short");
+    let len = u8::try_from(topic.len()).expect("the length should fit");
     [&[0, len], topic.as_bytes(), &[0], value.as_bytes()].concat()
 }
 
-/// Waits for this figure to have this value.
+/// Waits until the statistic has this value.
 async fn until<S>(client: &mut Client<S>, figure: &str, value: &str)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -28,7 +28,7 @@ where
     let (expected, topic) = (body(figure, value), body(figure, ""));
     let mut last = None;
     for _ in 0..MESSAGES_MAX {
-        let (_, received) = client.receive().await.expect("figures go on");
+        let (_, received) = client.receive().await.expect("another statistics message");
         if received == expected {
             return;
         }
@@ -40,7 +40,7 @@ where
 }
 
 #[tokio::test]
-async fn a_tenant_is_told_its_own_figures() {
+async fn a_tenant_receives_its_own_statistics() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     let other = bench.node.router.space(&"other".parse().expect("a tenant"));
     for figure in [&other.figures.clients, &other.figures.received, &other.figures.sent] {
@@ -69,12 +69,12 @@ async fn a_tenant_is_told_its_own_figures() {
     drop(two);
     until(&mut one, "clients/connected", "1").await;
     until(&mut one, "subscriptions/count", "1").await;
-    assert_eq!(bench.node.metrics.published.get(), 4, "figures are not counted as messages");
+    assert_eq!(bench.node.metrics.published.get(), 4, "statistics are not counted as messages");
     task.abort();
 }
 
 #[tokio::test]
-async fn who_subscribes_between_two_publications_is_told_the_last_figures() {
+async fn a_new_subscriber_receives_the_latest_statistics() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     let mut one = bench.tcp("one").await;
     let task = tokio::spawn(figures::run(
@@ -82,7 +82,7 @@ async fn who_subscribes_between_two_publications_is_told_the_last_figures() {
         bench.node.shard.clone(),
         Duration::from_secs(3600),
     ));
-    bench.until("the first figures", |node| node.router.retained().0 == 8).await;
+    bench.until("the first statistics", |node| node.router.retained().0 == 8).await;
     for (filter, figure, value) in
         [("$SYS/broker/clients/+", "clients/connected", "1"), ("$SYS/+/uptime", "uptime", "0 seconds")]
     {
@@ -93,7 +93,7 @@ async fn who_subscribes_between_two_publications_is_told_the_last_figures() {
 }
 
 #[tokio::test]
-async fn what_a_client_publishes_there_is_refused() {
+async fn publishing_to_sys_topics_is_rejected() {
     let bench = Bench::new(Limits::default(), [setting("client_certificate", "optional")]);
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     assert_eq!(one.subscribe("$SYS/#").await, 1);

@@ -28,30 +28,30 @@ async fn rest(stream: &mut TcpStream) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_is_no_tls_is_closed_at_once() {
+async fn non_tls_connections_are_closed_immediately() {
     let bench = bench(Limits::default());
-    let mut stream = TcpStream::connect(bench.tls).await.expect("it listens");
+    let mut stream = TcpStream::connect(bench.tls).await.expect("connect failed");
     let start = Instant::now();
-    stream.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("it is sent");
+    stream.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
     assert!(rest(&mut stream).await.is_empty());
     assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
     assert_eq!(bench.node.metrics.handshakes.not_tls.get(), 1);
 }
 
 #[tokio::test]
-async fn stalled_handshakes_stand_in_nobodys_way() {
+async fn stalled_handshakes_do_not_delay_other_clients() {
     let bench = bench(Limits::default());
     let mut stalled = Vec::new();
     for number in 0..300 {
-        let mut stream = TcpStream::connect(bench.tls).await.expect("it listens");
+        let mut stream = TcpStream::connect(bench.tls).await.expect("connect failed");
         // Some clients send nothing, and others stop mid-record.
         if number % 2 == 0 {
-            stream.write_all(&[0x16, 0x03, 0x01, 0x02]).await.expect("it is sent");
+            stream.write_all(&[0x16, 0x03, 0x01, 0x02]).await.expect("send failed");
         }
         stalled.push(stream);
     }
     let start = Instant::now();
-    let mut good = bench.handshake(&client(None, &TLS13)).await.expect("it is accepted");
+    let mut good = bench.handshake(&client(None, &TLS13)).await.expect("handshake failed");
     assert_eq!(good.connect("good").await, 0);
     assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
 }
@@ -59,46 +59,46 @@ async fn stalled_handshakes_stand_in_nobodys_way() {
 #[tokio::test]
 async fn a_stalled_handshake_times_out() {
     let bench = bench(Limits { handshake_timeout: Duration::from_millis(100), ..Limits::default() });
-    let mut stream = TcpStream::connect(bench.tls).await.expect("it listens");
-    stream.write_all(&[0x16]).await.expect("it is sent");
+    let mut stream = TcpStream::connect(bench.tls).await.expect("connect failed");
+    stream.write_all(&[0x16]).await.expect("send failed");
     assert!(rest(&mut stream).await.is_empty());
-    bench.until("a count", |node| node.metrics.handshakes.timed_out.get() == 1).await;
+    bench.until("the failure to be counted", |node| node.metrics.handshakes.timed_out.get() == 1).await;
 }
 
 #[tokio::test]
 async fn silence_after_the_handshake_times_out() {
     let bench = bench(Limits { connect_timeout: Duration::from_millis(100), ..Limits::default() });
-    let mut stream = TcpStream::connect(bench.tcp).await.expect("it listens");
+    let mut stream = TcpStream::connect(bench.tcp).await.expect("connect failed");
     assert!(rest(&mut stream).await.is_empty());
 }
 
 #[tokio::test]
 async fn each_limit_refuses_and_counts() {
     let bench = bench(Limits { handshakes_max: 1, ..Limits::default() });
-    let _first = TcpStream::connect(bench.tls).await.expect("it listens");
+    let _first = TcpStream::connect(bench.tls).await.expect("connect failed");
     bench.until("a connection", |node| node.metrics.connections.get() == 1).await;
-    let mut second = TcpStream::connect(bench.tls).await.expect("it listens");
+    let mut second = TcpStream::connect(bench.tls).await.expect("connect failed");
     assert!(rest(&mut second).await.is_empty());
     assert_eq!(bench.node.metrics.limits.handshakes.get(), 1);
 
     let limits = Limits { connections_max: 2, connections_per_address_max: 1, ..Limits::default() };
     let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
     let one = bench.tcp("one").await;
-    let mut second = TcpStream::connect(bench.tcp).await.expect("it listens");
+    let mut second = TcpStream::connect(bench.tcp).await.expect("connect failed");
     assert!(rest(&mut second).await.is_empty());
     assert_eq!(bench.node.metrics.limits.connections_per_address.get(), 1);
     drop(one);
-    bench.until("room", |node| node.metrics.connections.get() == 0).await;
+    bench.until("a connection to close", |node| node.metrics.connections.get() == 0).await;
     bench.tcp("two").await.ping().await;
 }
 
 #[tokio::test]
-async fn a_certificate_that_must_be_looked_up_waits_for_nobody() {
+async fn the_handshake_does_not_wait_for_a_certificate_lookup() {
     let bench = bench(Limits::default());
     for version in [&TLS12, &TLS13] {
         let leaf = version_1();
         let mut stranger =
-            bench.handshake(&client(Some(&leaf), version)).await.expect("its signature is good");
+            bench.handshake(&client(Some(&leaf), version)).await.expect("the signature should be valid");
         // There is no control plane for the lookup.
         assert_eq!(stranger.connect("stranger").await, 0x88);
         bench.apply(revoked(&leaf));
@@ -114,7 +114,7 @@ async fn a_revoked_authority_is_refused_in_the_handshake() {
     let authority = Authority::new("devices");
     let leaf = authority.issue("urn:revoq:default:meter-1");
     let bench = Bench::new(Limits::default(), [authority.change("devices", State::Revoked, true)]);
-    let error = bench.handshake(&client(Some(&leaf), &TLS12)).await.err().expect("it is refused");
+    let error = bench.handshake(&client(Some(&leaf), &TLS12)).await.err().expect("the handshake should fail");
     assert!(format!("{error:?}").contains("CertificateRevoked"), "{error:?}");
 }
 
@@ -124,10 +124,10 @@ async fn connections_beyond_the_rate_are_closed_at_once() {
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     let mut others = Vec::new();
     for _ in 0..8 {
-        others.push(TcpStream::connect(bench.tcp).await.expect("it listens"));
+        others.push(TcpStream::connect(bench.tcp).await.expect("connect failed"));
     }
     bench.until("refusals", |node| node.metrics.limits.connect_rate.get() >= 4).await;
-    assert!(rest(others.last_mut().expect("there are eight")).await.is_empty());
+    assert!(rest(others.last_mut().expect("eight connections")).await.is_empty());
     one.ping().await;
     two.ping().await;
 }
@@ -147,7 +147,7 @@ impl Log {
     }
 
     pub(super) fn text(&self) -> String {
-        String::from_utf8(self.0.lock().clone()).expect("it is text")
+        String::from_utf8(self.0.lock().clone()).expect("valid UTF-8")
     }
 }
 
@@ -163,24 +163,24 @@ impl io::Write for Log {
 }
 
 #[tokio::test]
-async fn the_operator_is_told_once_why_a_handshake_fails_and_what_to_do() {
+async fn a_handshake_failure_is_logged_once_with_cause_and_remedy() {
     let (log, _guard) = Log::listen(Level::INFO);
     let limits = Limits { handshake_timeout: Duration::from_millis(300), ..Limits::default() };
     let bench = Bench::new(limits, [setting("client_certificate", "required")]);
     for _ in 0..3 {
-        let mut plain = TcpStream::connect(bench.tls).await.expect("it listens");
-        plain.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("it is sent");
+        let mut plain = TcpStream::connect(bench.tls).await.expect("connect failed");
+        plain.write_all(&[0x10, 0x12, 0x00, 0x04, 0x4d, 0x51]).await.expect("send failed");
         rest(&mut plain).await;
-        bench.handshake(&client(None, &TLS12)).await.err().expect("it shows no certificate");
+        bench.handshake(&client(None, &TLS12)).await.err().expect("a certificate should be required");
         // One client stalls after a complete record. The other sends nothing, like a load balancer's health
         // check.
-        let mut stalled = TcpStream::connect(bench.tls).await.expect("it listens");
-        stalled.write_all(&[0x16, 3, 1, 0, 1, 1]).await.expect("it is sent");
-        let mut silent = TcpStream::connect(bench.tls).await.expect("it listens");
+        let mut stalled = TcpStream::connect(bench.tls).await.expect("connect failed");
+        stalled.write_all(&[0x16, 3, 1, 0, 1, 1]).await.expect("send failed");
+        let mut silent = TcpStream::connect(bench.tls).await.expect("connect failed");
         rest(&mut stalled).await;
         rest(&mut silent).await;
     }
-    bench.until("six late ones", |node| node.metrics.handshakes.timed_out.get() == 6).await;
+    bench.until("six timeouts", |node| node.metrics.handshakes.timed_out.get() == 6).await;
     let log = log.text();
     for (cause, remedy) in [
         ("no TLS", "tcp_listen"),

@@ -14,7 +14,7 @@ use crate::transport::tls::tests::certificates::{Authority, setting};
 use crate::transport::tls::tests::client;
 
 const LASTING: Connect = Connect { clean_start: false, expiry_s: 3600, will_delay_s: None };
-/// Long enough to show that nothing arrives.
+/// How long to wait before concluding that nothing arrives.
 const MOMENT: Duration = Duration::from_millis(100);
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -51,7 +51,7 @@ async fn take<S: Stream>(client: &mut Client<S>) -> Vec<u8> {
 
 async fn publish<S: Stream>(client: &mut Client<S>, topic: &str, payload: &[u8]) -> Vec<u8> {
     client.publish(topic, payload).await;
-    let (first, body) = client.receive().await.expect("an answer");
+    let (first, body) = client.receive().await.expect("a response");
     assert_eq!(first, 0x40, "PUBACK");
     body
 }
@@ -62,27 +62,27 @@ async fn is_silent<S: Stream>(client: &mut Client<S>) {
 }
 
 #[tokio::test]
-async fn a_session_goes_on_at_another_node_with_what_came_meanwhile() {
+async fn a_session_resumes_on_another_node_with_its_queued_messages() {
     let replica = Replica::start().await;
     let (a, b) = (node(&replica), node(&replica));
     let (mut one, present) = a.tcp_with("one", LASTING).await;
     assert!(!present);
     assert_eq!(one.subscribe("t/+").await, 1);
     let mut two = b.tcp("two").await;
-    assert_eq!(publish(&mut two, "t/1", b"1").await, [0, 9], "somebody kept wants it");
+    assert_eq!(publish(&mut two, "t/1", b"1").await, [0, 9], "a persistent session subscribes");
     assert_eq!(take(&mut one).await, b"1");
     drop(one);
     for payload in [b"2", b"3"] {
         assert_eq!(publish(&mut two, "t/2", payload).await, [0, 9]);
     }
-    assert_eq!(publish(&mut two, "u", b"-").await, [0, 9, 0x10], "nobody wants it");
+    assert_eq!(publish(&mut two, "u", b"-").await, [0, 9, 0x10], "no matching subscribers");
     let (mut one, present) = b.tcp_with("one", LASTING).await;
     assert!(present);
     assert_eq!((take(&mut one).await, take(&mut one).await), (b"2".to_vec(), b"3".to_vec()));
     publish(&mut two, "t/3", b"4").await;
     assert_eq!(take(&mut one).await, b"4", "once, although publisher and subscriber are on one node");
     is_silent(&mut one).await;
-    b.until("nothing that waits", |_| replica.sums().queued == 0).await;
+    b.until("empty queues", |_| replica.sums().queued == 0).await;
 }
 
 #[tokio::test]
@@ -104,7 +104,7 @@ async fn another_node_takes_a_client_id_over() {
 }
 
 #[tokio::test]
-async fn a_message_of_qos_2_is_sent_once_more_under_its_identifier_until_the_client_has_it() {
+async fn a_qos_2_message_is_resent_with_the_same_identifier_until_pubrec() {
     let replica = Replica::start().await;
     let (a, b) = (node(&replica), node(&replica));
     let (mut one, _) = a.tcp_with("one", LASTING).await;
@@ -125,7 +125,7 @@ async fn a_message_of_qos_2_is_sent_once_more_under_its_identifier_until_the_cli
     assert_eq!(one.receive().await, Some((0x62, vec![high, low])), "the client has the message");
     one.send(&[0x70, 2, high, low]).await;
     is_silent(&mut one).await;
-    a.until("nothing that waits", |_| replica.sums().queued == 0).await;
+    a.until("empty queues", |_| replica.sums().queued == 0).await;
 }
 
 #[tokio::test]
@@ -146,15 +146,15 @@ async fn the_log_publishes_wills() {
 }
 
 #[tokio::test]
-async fn what_needs_the_log_waits_for_it_and_keeps_its_order() {
+async fn messages_that_need_the_log_wait_for_it_in_order() {
     let replica = Replica::start().await;
     let bench = node(&replica);
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     one.subscribe_with("#", 1).await;
-    bench.until("a table", |node| node.shard.is_current()).await;
+    bench.until("a current routing table", |node| node.shard.is_current()).await;
     replica.stick(true);
     two.publish("a", b"1").await;
-    assert_eq!(receive(&mut one).await.2, b"1", "no kept session wants it");
+    assert_eq!(receive(&mut one).await.2, b"1", "no persistent session subscribes");
     assert_eq!(two.receive().await, Some((0x40, vec![0, 9])));
     two.send(&[0x33, 7, 0, 1, b'a', 0, 8, 0, b'2']).await;
     two.publish_lossy("a", b"3").await;
@@ -167,7 +167,7 @@ async fn what_needs_the_log_waits_for_it_and_keeps_its_order() {
 }
 
 #[tokio::test]
-async fn what_is_retained_is_read_from_the_log() {
+async fn retained_messages_are_read_from_the_log() {
     let replica = Replica::start().await;
     let (a, b) = (node(&replica), node(&replica));
     let mut two = a.tcp("two").await;
@@ -191,7 +191,7 @@ async fn what_is_retained_is_read_from_the_log() {
 }
 
 #[tokio::test]
-async fn without_a_leader_nobody_is_cut_and_new_clients_are_told() {
+async fn without_a_leader_existing_clients_stay_and_new_clients_are_rejected() {
     let replica = Replica::start().await;
     let bench = node(&replica);
     let (mut one, _) = bench.tcp_with("one", LASTING).await;
@@ -210,7 +210,7 @@ async fn without_a_leader_nobody_is_cut_and_new_clients_are_told() {
 }
 
 #[tokio::test]
-async fn what_a_limit_refuses_is_refused_to_the_client() {
+async fn exceeded_log_quotas_are_reported_to_the_client() {
     let replica = Replica::start().await;
     let bench = node(&replica);
     let (mut one, _) = bench.tcp_with("one", LASTING).await;
@@ -240,7 +240,7 @@ async fn a_slow_client_gets_everything_in_order() {
     for number in 0..MESSAGES {
         assert_eq!(take(&mut one).await, number.to_be_bytes());
     }
-    bench.until("nothing that waits", |_| replica.sums().queued == 0).await;
+    bench.until("empty queues", |_| replica.sums().queued == 0).await;
 }
 
 #[tokio::test]
@@ -260,7 +260,7 @@ async fn a_client_that_unsubscribes_gets_nothing_more() {
 }
 
 #[tokio::test]
-async fn a_kept_session_that_leaves_takes_nothing_from_others() {
+async fn a_persistent_session_going_offline_keeps_the_interest_of_other_clients() {
     let replica = Replica::start().await;
     let bench = node(&replica);
     let mut other = bench.tcp("other").await;
@@ -270,7 +270,7 @@ async fn a_kept_session_that_leaves_takes_nothing_from_others() {
     one.subscribe("t").await;
     drop(one);
     bench.until("one client", |node| node.sessions.len().0 == 1).await;
-    assert_eq!(bench.node.mesh.announced(), announced, "other nodes still send what `other` wants");
+    assert_eq!(bench.node.mesh.announced(), announced, "the interest of `other` stays announced");
 }
 
 #[tokio::test]
@@ -284,13 +284,13 @@ async fn a_client_id_belongs_to_its_device() {
     let (a, b) = (bench(), bench());
     let [one, other] = ["urn:revoq:default:one", "urn:revoq:default:other"].map(|uri| authority.issue(uri));
     let [of_one, of_other] = [&one, &other].map(|leaf| client(Some(leaf), &TLS13));
-    let mut first = a.handshake(&of_one).await.expect("it is accepted");
+    let mut first = a.handshake(&of_one).await.expect("handshake failed");
     assert_eq!(first.connect_with("c", LASTING).await, (false, 0));
     first.subscribe("t").await;
-    let mut second = a.handshake(&of_other).await.expect("it is accepted");
+    let mut second = a.handshake(&of_other).await.expect("handshake failed");
     assert_eq!(second.connect_with("c", LASTING).await, (false, 0), "the session is another device's");
     first.ping().await;
-    let mut third = b.handshake(&of_one).await.expect("it is accepted");
+    let mut third = b.handshake(&of_one).await.expect("handshake failed");
     assert_eq!(third.connect_with("c", LASTING).await, (true, 0));
     first.is_cut(0x8e).await;
     second.ping().await;
@@ -298,13 +298,13 @@ async fn a_client_id_belongs_to_its_device() {
     // The log knows that the credential was revoked, but the node does not yet.
     let revision = b.node.access.view.load().revision().0 + 1;
     replica.purge(Purge { fingerprint: Fingerprint(one.fingerprint().0), revision, publishes_wills: true });
-    let mut again = b.handshake(&of_one).await.expect("it is accepted");
+    let mut again = b.handshake(&of_one).await.expect("handshake failed");
     let news = async {
         tokio::time::sleep(MOMENT).await;
         b.apply(setting("will_on_cut", "false"));
     };
     let (connected, ()) = tokio::join!(again.connect_with("c", LASTING), news);
-    assert_eq!(connected, (false, 0), "it is judged again, and its session is gone");
+    assert_eq!(connected, (false, 0), "the client is re-evaluated, and its session is gone");
 }
 
 /// Collects the numbers of incoming messages, up to `last`.
@@ -315,7 +315,7 @@ async fn take_until<S: Stream>(client: &mut Client<S>, last: u16, numbers: &mut 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn elections_neither_lose_nor_double_nor_reorder_anything() {
+async fn elections_do_not_lose_duplicate_or_reorder_messages() {
     const MESSAGES: u16 = 600;
     let replica = Replica::start().await;
     let (a, b) = (node(&replica), node(&replica));
@@ -376,7 +376,7 @@ async fn a_session_that_moves_from_node_to_node_misses_nothing() {
 }
 
 #[tokio::test]
-async fn who_was_connected_before_the_setting_stays_until_the_client_is_back() {
+async fn enabling_replication_keeps_a_local_session_until_its_client_reconnects() {
     let replica = Replica::start().await;
     let optional = setting("client_certificate", "optional");
     let bench = Bench::with_log(replica.channel(), Limits::default(), [optional]);
@@ -387,7 +387,7 @@ async fn who_was_connected_before_the_setting_stays_until_the_client_is_back() {
     publish(&mut two, "t", b"1").await;
     assert_eq!(take(&mut one).await, b"1");
     let (_again, present) = bench.tcp_with("one", LASTING).await;
-    assert!(!present, "its session was this node's");
+    assert!(!present, "the old session was local to the node");
     one.is_cut(0x8e).await;
 }
 
@@ -409,7 +409,7 @@ impl Exact {
                 client.send(&[0x70, 2, body[0], body[1]]).await;
                 continue;
             }
-            assert_eq!(first & 0xf6, 0x34, "PUBLISH of QoS 2, perhaps again");
+            assert_eq!(first & 0xf6, 0x34, "QoS 2 PUBLISH, possibly with DUP");
             if !self.open.contains(&id(3)) {
                 self.open.push(id(3));
                 self.numbers.push(id(6));
@@ -453,7 +453,7 @@ async fn a_session_that_moves_gets_qos_2_exactly_once() {
 
 /// Backpressure also stops the client's pings from being read.
 #[tokio::test]
-async fn who_is_not_read_because_of_the_log_is_not_cut_for_silence() {
+async fn keep_alive_does_not_expire_during_log_backpressure() {
     let replica = Replica::start().await;
     let bench = node(&replica);
     let mut one = bench.socket().await;
@@ -470,7 +470,7 @@ async fn who_is_not_read_because_of_the_log_is_not_cut_for_silence() {
             other.publish_retained("a", b"1").await;
         }
     }
-    bench.until("a log that takes no more", |node| !node.shard.has_room()).await;
+    bench.until("backpressure from the log", |node| !node.shard.has_room()).await;
     one.send(&[0xc0, 0]).await;
     tokio::time::sleep(Duration::from_millis(1_800)).await;
     replica.stick(false);

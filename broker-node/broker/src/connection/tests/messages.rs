@@ -25,7 +25,7 @@ async fn a_message_reaches_its_subscribers_before_it_is_acknowledged() {
 }
 
 #[tokio::test]
-async fn what_a_session_refuses_or_loses_is_counted_while_it_lives() {
+async fn rejected_filters_and_dropped_messages_are_counted_during_the_session() {
     let bench = bench();
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     assert_eq!(one.subscribe(&"/".repeat(128)).await, 0x8f);
@@ -41,11 +41,11 @@ async fn what_a_session_refuses_or_loses_is_counted_while_it_lives() {
         }
     }
     bench.until("dropped messages", |node| dropped(node) > 0).await;
-    assert_eq!(bench.node.access.registry.len(), 2, "both live");
+    assert_eq!(bench.node.access.registry.len(), 2, "both clients stay connected");
 }
 
 #[tokio::test]
-async fn retained_messages_come_as_retain_handling_says() {
+async fn retained_messages_follow_the_retain_handling_option() {
     let bench = bench();
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     let retained = |value: &[u8]| Some((0x31, [b"\x00\x03a/1\x00", value].concat()));
@@ -54,13 +54,13 @@ async fn retained_messages_come_as_retain_handling_says() {
     two.ping().await;
     assert_eq!(one.subscribe_with("a/+", 1).await, 1);
     assert_eq!(one.receive().await, retained(b"x"));
-    assert_eq!(one.subscribe_with("a/+", 0x11).await, 1, "if it is new, and it is not");
-    assert_eq!(one.subscribe_with("a/#", 0x21).await, 1, "never");
+    assert_eq!(one.subscribe_with("a/+", 0x11).await, 1, "retain handling 1, existing subscription");
+    assert_eq!(one.subscribe_with("a/#", 0x21).await, 1, "retain handling 2");
     one.ping().await;
-    assert_eq!(one.subscribe_with("a/+", 1).await, 1, "at each SUBSCRIBE");
+    assert_eq!(one.subscribe_with("a/+", 1).await, 1, "retain handling 0");
     assert_eq!(one.receive().await, retained(b"x"));
     two.publish_retained("a/1", b"y").await;
-    assert_eq!(one.receive().await, live(b"y"), "to who subscribed before it is like any other");
+    assert_eq!(one.receive().await, live(b"y"), "existing subscribers get no RETAIN flag");
     assert_eq!(one.subscribe_with("a/1", 0x11).await, 1);
     assert_eq!(one.receive().await, retained(b"y"));
     two.publish_retained("a/1", b"").await;
@@ -91,7 +91,7 @@ async fn the_members_of_a_group_share_messages() {
         member.ping().await;
     }
     drop(one);
-    bench.until("one member less", |node| node.access.registry.len() == 2).await;
+    bench.until("one member to leave", |node| node.access.registry.len() == 2).await;
     for payload in [b"5", b"6"] {
         other.publish_lossy("t", payload).await;
         assert_eq!(two.receive().await, packet(payload));
@@ -99,7 +99,7 @@ async fn the_members_of_a_group_share_messages() {
 }
 
 #[tokio::test]
-async fn a_group_that_sticks_to_a_member_moves_on_when_it_leaves() {
+async fn a_sticky_group_switches_when_its_member_leaves() {
     let anonymous = [setting("client_certificate", "optional")];
     let bench = Bench::with_strategy(Strategy::Sticky, Limits::default(), anonymous);
     let (mut one, mut two, mut other) =
@@ -113,7 +113,7 @@ async fn a_group_that_sticks_to_a_member_moves_on_when_it_leaves() {
         assert_eq!(one.receive().await, packet(payload));
     }
     drop(one);
-    bench.until("one member less", |node| node.access.registry.len() == 2).await;
+    bench.until("one member to leave", |node| node.access.registry.len() == 2).await;
     for payload in [b"4", b"5"] {
         other.publish_lossy("t", payload).await;
         assert_eq!(two.receive().await, packet(payload));
@@ -121,7 +121,7 @@ async fn a_group_that_sticks_to_a_member_moves_on_when_it_leaves() {
 }
 
 #[tokio::test]
-async fn however_much_is_retained_all_of_it_comes() {
+async fn a_large_set_of_retained_messages_is_delivered_completely() {
     const COUNT: u32 = 12_000;
     let bench = bench();
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
@@ -132,7 +132,7 @@ async fn however_much_is_retained_all_of_it_comes() {
     assert_eq!(bench.node.router.retained().0, COUNT as usize);
     one.subscribe("a/+").await;
     for number in 0..COUNT {
-        let (first, body) = one.receive().await.expect("it comes");
+        let (first, body) = one.receive().await.expect("a message");
         assert_eq!((first, &body[2..9]), (0x31, format!("a/{number:05}").as_bytes()));
     }
     one.ping().await;
@@ -140,18 +140,18 @@ async fn however_much_is_retained_all_of_it_comes() {
 }
 
 #[tokio::test]
-async fn a_large_message_passes_whole() {
+async fn a_large_message_is_delivered_intact() {
     let bench = bench();
     let (mut one, mut two) = (bench.tcp("one").await, bench.tcp("two").await);
     one.subscribe("t").await;
     let payload: Vec<u8> = (0..500_000_u32).map(|n| n.to_be_bytes()[3]).collect();
     two.publish("t", &payload).await;
-    let (_, body) = one.receive().await.expect("it comes");
+    let (_, body) = one.receive().await.expect("a message");
     assert_eq!(&body[body.len() - payload.len()..], payload);
 }
 
 #[tokio::test]
-async fn what_leaves_takes_its_subscriptions_along() {
+async fn disconnecting_removes_the_subscriptions_of_a_clean_session() {
     let bench = bench();
     let mut one = bench.tcp("one").await;
     one.subscribe("a").await;
@@ -167,7 +167,7 @@ async fn what_leaves_takes_its_subscriptions_along() {
 }
 
 #[tokio::test]
-async fn one_client_one_session() {
+async fn a_second_connection_takes_over_the_client_id() {
     let bench = bench();
     let mut one = bench.tcp("same").await;
     let mut two = bench.tcp("same").await;
@@ -187,7 +187,7 @@ async fn a_client_without_an_id_gets_one() {
 }
 
 #[tokio::test]
-async fn draining_tells_everybody_and_takes_nobody() {
+async fn draining_disconnects_clients_and_closes_the_listener() {
     let bench = bench();
     let mut one = bench.tcp("one").await;
     assert_eq!(bench.node.access.drain(), 1);
@@ -197,7 +197,7 @@ async fn draining_tells_everybody_and_takes_nobody() {
 }
 
 #[tokio::test]
-async fn what_came_before_the_end_counts_though_it_had_to_wait() {
+async fn rate_limited_input_is_processed_after_the_client_closes() {
     let session = revoq_session::Config { publish_rate_max: Some(20), ..revoq_session::Config::default() };
     let limits = Limits { session, ..Limits::default() };
     let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
@@ -215,7 +215,7 @@ async fn what_came_before_the_end_counts_though_it_had_to_wait() {
         let (first, body) = witness.receive().await.expect("a message");
         assert_eq!((first, body.last()), (0x30, Some(&b'm')));
     }
-    bench.until("its end", |node| node.access.registry.len() == 1).await;
+    bench.until("the client to be gone", |node| node.access.registry.len() == 1).await;
     // No will was published.
     witness.ping().await;
 }

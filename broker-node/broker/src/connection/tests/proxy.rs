@@ -22,8 +22,8 @@ fn header(address: &str) -> String {
 }
 
 async fn behind(bench: &Bench, header: &[u8]) -> Client<TcpStream> {
-    let mut stream = TcpStream::connect(bench.proxied).await.expect("it listens");
-    stream.write_all(header).await.expect("it is sent");
+    let mut stream = TcpStream::connect(bench.proxied).await.expect("connect failed");
+    stream.write_all(header).await.expect("send failed");
     Client { stream }
 }
 
@@ -50,7 +50,7 @@ async fn the_client_is_shown_and_limited_by_its_own_address() {
     let mut own = behind(&bench, b"PROXY UNKNOWN\r\n").await;
     assert_eq!(own.connect("own").await, 0);
     drop(one);
-    bench.until("room", |node| node.metrics.connections.get() == 2).await;
+    bench.until("a connection to close", |node| node.metrics.connections.get() == 2).await;
     let mut again = behind(&bench, header("203.0.113.7").as_bytes()).await;
     assert_eq!(again.connect("again").await, 0);
 }
@@ -58,11 +58,11 @@ async fn the_client_is_shown_and_limited_by_its_own_address() {
 #[tokio::test]
 async fn the_header_comes_before_tls() {
     let bench = bench(Limits::default());
-    let mut socket = TcpStream::connect(bench.proxied_tls).await.expect("it listens");
-    socket.write_all(header("203.0.113.7").as_bytes()).await.expect("it is sent");
+    let mut socket = TcpStream::connect(bench.proxied_tls).await.expect("connect failed");
+    socket.write_all(header("203.0.113.7").as_bytes()).await.expect("send failed");
     let name = ServerName::try_from("localhost").expect("a name");
     let stream =
-        TlsConnector::from(client(None, &TLS13)).connect(name, socket).await.expect("it is accepted");
+        TlsConnector::from(client(None, &TLS13)).connect(name, socket).await.expect("handshake failed");
     assert_eq!(Client { stream }.connect("one").await, 0);
     let mut addresses = Vec::new();
     bench.node.access.registry.each(|entry| addresses.push(entry.address.to_string()));
@@ -70,20 +70,20 @@ async fn the_header_comes_before_tls() {
 }
 
 #[tokio::test]
-async fn without_a_header_or_with_a_slow_one_it_is_closed() {
+async fn a_missing_or_slow_header_closes_the_connection() {
     let limits = Limits { handshake_timeout: Duration::from_millis(300), ..Limits::default() };
     let bench = bench(limits);
-    let mut direct = TcpStream::connect(bench.proxied).await.expect("it listens");
-    direct.write_all(&connect("direct")).await.expect("it is sent");
+    let mut direct = TcpStream::connect(bench.proxied).await.expect("connect failed");
+    direct.write_all(&connect("direct")).await.expect("send failed");
     is_closed(direct).await;
     is_closed(behind(&bench, b"PROXY TCP4 nobody\r\n").await.stream).await;
-    bench.until("two counts", |node| node.metrics.handshakes.no_proxy_header.get() == 2).await;
+    bench.until("two failures", |node| node.metrics.handshakes.no_proxy_header.get() == 2).await;
     is_closed(behind(&bench, b"PROXY TCP4 203.0").await.stream).await;
     is_closed(behind(&bench, b"").await.stream).await;
-    bench.until("two more", |node| node.metrics.handshakes.timed_out.get() == 2).await;
+    bench.until("two timeouts", |node| node.metrics.handshakes.timed_out.get() == 2).await;
     // A listener that expects no header rejects one.
-    let mut stream = TcpStream::connect(bench.tcp).await.expect("it listens");
-    stream.write_all(header("203.0.113.7").as_bytes()).await.expect("it is sent");
+    let mut stream = TcpStream::connect(bench.tcp).await.expect("connect failed");
+    stream.write_all(header("203.0.113.7").as_bytes()).await.expect("send failed");
     is_closed(stream).await;
     bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
 }

@@ -48,17 +48,17 @@ pub(super) async fn dial(
     let config = QuicClientConfig::try_from(config).expect("TLS 1.3");
     let endpoint = Endpoint::client("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let config = quinn::ClientConfig::new(Arc::new(config));
-    endpoint.connect_with(config, address, "localhost").expect("it can be tried").await
+    endpoint.connect_with(config, address, "localhost").expect("a valid client configuration").await
 }
 
 pub(super) async fn open(address: SocketAddr, config: &Arc<ClientConfig>) -> (quinn::Connection, Quic) {
-    let connection = dial(address, config, "mqtt").await.expect("it is accepted");
+    let connection = dial(address, config, "mqtt").await.expect("handshake failed");
     let (send, receive) = connection.open_bi().await.expect("a stream");
     (connection, Client { stream: tokio::io::join(receive, send) })
 }
 
 pub(super) async fn closed(connection: &quinn::Connection) -> ConnectionError {
-    tokio::time::timeout(PATIENCE, connection.closed()).await.expect("it ends")
+    tokio::time::timeout(PATIENCE, connection.closed()).await.expect("the connection should close")
 }
 
 /// Expects a rejection in the handshake, which a TLS 1.3 client may only see afterwards.
@@ -106,7 +106,7 @@ async fn messages_pass_to_and_from_tcp() {
         poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx).is_ready() || uni.as_mut().poll(cx).is_ready()));
     assert!(!are_granted.await);
     connection.close(5_u8.into(), b"bye");
-    bench.until("the others alone", |node| node.access.registry.len() == 1).await;
+    bench.until("only the TCP client to remain", |node| node.access.registry.len() == 1).await;
 }
 
 #[tokio::test]
@@ -125,7 +125,7 @@ async fn the_cut_closes_the_connection() {
     bench.apply(revoked(&leaf));
     let refused = refused(&bench, &config).await;
     assert!(is_alert(&refused, AlertDescription::CertificateRevoked), "{refused:?}");
-    bench.until("a count", |node| node.metrics.handshakes.failed.get() == 1).await;
+    bench.until("the failure to be counted", |node| node.metrics.handshakes.failed.get() == 1).await;
     bench.apply(Change::Allowed(leaf.fingerprint()));
     let (_connection, mut again) = open(bench.quic, &config).await;
     assert_eq!(again.connect("session").await, 0);
@@ -133,7 +133,7 @@ async fn the_cut_closes_the_connection() {
 }
 
 #[tokio::test]
-async fn a_refused_certificate_is_told_with_its_cause_and_no_other_device() {
+async fn a_rejected_certificate_is_recorded_with_its_own_cause_and_device() {
     let authority = Authority::new("devices");
     let [leaf, old] = [
         authority.issue("urn:revoq:default:meter-1"),
@@ -151,8 +151,8 @@ async fn a_refused_certificate_is_told_with_its_cause_and_no_other_device() {
         refused(&bench, &stolen).await;
         dial(bench.quic, &anonymous, "h3").await.expect_err("another protocol");
         // A failure over TCP, on the same thread.
-        let mut plain = TcpStream::connect(bench.tls).await.expect("it listens");
-        plain.write_all(&[0x10, 0x12]).await.expect("it is sent");
+        let mut plain = TcpStream::connect(bench.tls).await.expect("connect failed");
+        plain.write_all(&[0x10, 0x12]).await.expect("send failed");
         expected.extend([
             ("default/meter-1", "certificate denied"),
             ("default/meter-2", "certificate expired"),
@@ -161,7 +161,7 @@ async fn a_refused_certificate_is_told_with_its_cause_and_no_other_device() {
             ("", "no TLS"),
         ]);
         let refusals = &bench.node.access.refusals;
-        bench.until("all are told", |_| refusals.last(usize::MAX).len() == expected.len()).await;
+        bench.until("all rejections to be recorded", |_| refusals.last(usize::MAX).len() == expected.len()).await;
     }
     let told = bench.node.access.refusals.last(usize::MAX).into_iter();
     let mut told: Vec<_> = told.map(|refusal| (refusal.who(), refusal.cause)).collect();
@@ -172,7 +172,7 @@ async fn a_refused_certificate_is_told_with_its_cause_and_no_other_device() {
 }
 
 #[tokio::test]
-async fn a_ticket_brings_no_suspended_certificate_in() {
+async fn resumption_does_not_admit_a_suspended_certificate() {
     let (bench, leaf) = with_authority();
     bench.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
     let (config, full) = counting_client(Some(&leaf), &TLS13);
@@ -187,7 +187,7 @@ async fn a_ticket_brings_no_suspended_certificate_in() {
 }
 
 #[tokio::test]
-async fn requiring_certificates_cuts_those_without() {
+async fn requiring_certificates_cuts_anonymous_clients() {
     let (bench, leaf) = with_authority();
     let (_with, mut with) = open(bench.quic, &client(Some(&leaf), &TLS13)).await;
     assert_eq!(with.connect("with").await, 0);
@@ -223,11 +223,11 @@ async fn a_client_that_never_reads_is_dropped_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn who_opens_no_stream_or_speaks_something_else_takes_no_place() {
+async fn silent_and_non_mqtt_peers_hold_no_connection_permit() {
     let limits = Limits { handshake_timeout: Duration::from_secs(1), ..Limits::default() };
     let bench = Bench::new(limits, [optional()]);
     let config = client(None, &TLS13);
-    let silent = dial(bench.quic, &config, "mqtt").await.expect("it is accepted");
+    let silent = dial(bench.quic, &config, "mqtt").await.expect("handshake failed");
     closed(&silent).await;
     assert_eq!(bench.node.metrics.handshakes.timed_out.get(), 1);
     let other = dial(bench.quic, &config, "h3").await.expect_err("another protocol");
@@ -237,7 +237,7 @@ async fn who_opens_no_stream_or_speaks_something_else_takes_no_place() {
         for first in [0_u8, 0x40, 0xc0, 0xc3, 0xff] {
             let mut junk = vec![0x5a; size];
             junk[0] = first;
-            socket.send_to(&junk, bench.quic).expect("it is sent");
+            socket.send_to(&junk, bench.quic).expect("send failed");
         }
     }
     let (_connection, mut good) = open(bench.quic, &config).await;
@@ -246,25 +246,25 @@ async fn who_opens_no_stream_or_speaks_something_else_takes_no_place() {
 }
 
 #[tokio::test]
-async fn addresses_are_proved_before_they_are_counted() {
+async fn addresses_are_validated_before_they_are_counted() {
     let limits = Limits { connections_per_address_max: 1, ..Limits::default() };
     let bench = Bench::new(limits, [optional()]);
     let config = client(None, &TLS13);
     let (connection, mut one) = open(bench.quic, &config).await;
     assert_eq!(one.connect("one").await, 0);
-    let refused = dial(bench.quic, &config, "mqtt").await.expect_err("one is there");
+    let refused = dial(bench.quic, &config, "mqtt").await.expect_err("the address should be at its limit");
     assert!(
         matches!(&refused, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED),
         "{refused:?}"
     );
     assert_eq!(bench.node.metrics.limits.connections_per_address.get(), 1);
     connection.close(0_u8.into(), b"");
-    bench.until("room", |node| node.metrics.connections.get() == 0).await;
+    bench.until("a connection to close", |node| node.metrics.connections.get() == 0).await;
     open(bench.quic, &config).await.1.connect("two").await;
 }
 
 #[tokio::test]
-async fn draining_tells_everybody_and_takes_nobody() {
+async fn draining_disconnects_clients_and_closes_the_listener() {
     let bench = bench();
     let config = client(None, &TLS13);
     let (connection, mut one) = open(bench.quic, &config).await;

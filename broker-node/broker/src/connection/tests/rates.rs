@@ -16,7 +16,7 @@ use crate::config::Limits;
 use crate::transport::tls::tests::certificates::setting;
 use crate::transport::tls::tests::client;
 
-/// The burst size: one second's worth, plus the one that is due.
+/// The burst size: one second's worth of connections, plus one.
 const AT_ONCE: u64 = 3;
 const TRIES: u64 = 8;
 
@@ -31,8 +31,8 @@ fn refused(bench: &Bench) -> u64 {
 
 async fn from(host: [u8; 4], to: SocketAddr) -> TcpStream {
     let socket = TcpSocket::new_v4().expect("a socket");
-    socket.bind((host, 0).into()).expect("all of 127/8 is this machine");
-    socket.connect(to).await.expect("it listens")
+    socket.bind((host, 0).into()).expect("all of 127/8 is loopback");
+    socket.connect(to).await.expect("connect failed")
 }
 
 async fn is_closed(mut stream: TcpStream) -> bool {
@@ -40,7 +40,7 @@ async fn is_closed(mut stream: TcpStream) -> bool {
 }
 
 #[tokio::test]
-async fn who_connects_too_often_is_closed_and_others_are_not() {
+async fn only_the_address_over_its_rate_limit_is_rejected() {
     for kind in ["tcp", "tls", "ws", "wss"] {
         let bench = bench();
         let to = match kind {
@@ -53,7 +53,7 @@ async fn who_connects_too_often_is_closed_and_others_are_not() {
         for _ in 0..TRIES {
             streams.push(from([127, 0, 0, 1], to).await);
         }
-        bench.until("all are judged", |node| node.metrics.connections.get() + refused(&bench) >= TRIES).await;
+        bench.until("all to be accepted or rejected", |node| node.metrics.connections.get() + refused(&bench) >= TRIES).await;
         // A slow machine may accept more.
         let let_in = TRIES - refused(&bench);
         assert!((AT_ONCE..TRIES).contains(&let_in), "{kind}: {let_in}");
@@ -62,9 +62,9 @@ async fn who_connects_too_often_is_closed_and_others_are_not() {
             closed.push(Box::pin(is_closed(stream)));
         }
         let (first, ..) = futures_util::future::select_all(closed).await;
-        assert!(first, "{kind}: none is closed");
+        assert!(first, "{kind}: no connection was closed");
         let _other = from([127, 0, 0, 2], to).await;
-        bench.until("the other", |node| node.server.slots.rated() == 2).await;
+        bench.until("the second address", |node| node.server.slots.rated() == 2).await;
         bench.node.measure();
         assert_eq!(bench.node.metrics.connect_rate_addresses.get(), 2);
         assert_eq!(bench.node.metrics.handshakes.failed.get(), 0, "{kind}: there was no handshake");
@@ -72,14 +72,14 @@ async fn who_connects_too_often_is_closed_and_others_are_not() {
 }
 
 #[tokio::test]
-async fn who_waits_gets_in_again() {
+async fn a_rate_limited_client_is_accepted_later() {
     let bench = bench();
     let config = client(None, &TLS13);
     let mut before = 0;
     while refused(&bench) == 0 {
         let _ = secure(bench.tls, &config).await;
         before += 1;
-        assert!(before < 100, "nobody is refused");
+        assert!(before < 100, "no connection was rejected");
     }
     // Rejected attempts do not count, so a client that keeps retrying is eventually accepted.
     let start = Instant::now();
@@ -94,7 +94,7 @@ async fn who_waits_gets_in_again() {
 }
 
 #[tokio::test]
-async fn a_flood_from_one_address_takes_nothing_from_the_rate_of_all() {
+async fn a_flood_from_one_address_does_not_use_up_the_node_rate() {
     let limits =
         Limits { connect_rate_per_address_max: Some(1), connect_rate_max: Some(20), ..Limits::default() };
     let bench = Bench::new(limits, [setting("client_certificate", "optional")]);
@@ -109,12 +109,12 @@ async fn a_flood_from_one_address_takes_nothing_from_the_rate_of_all() {
 }
 
 #[tokio::test]
-async fn behind_a_balancer_the_client_counts_and_all_of_its_network() {
+async fn behind_a_load_balancer_the_limit_applies_to_the_client_network() {
     let bench = bench();
     let attempt = async |addresses: &str| {
-        let mut stream = TcpStream::connect(bench.proxied_tls).await.expect("it listens");
+        let mut stream = TcpStream::connect(bench.proxied_tls).await.expect("connect failed");
         let header = format!("PROXY {addresses} 54321 8883\r\n");
-        stream.write_all(header.as_bytes()).await.expect("it is sent");
+        stream.write_all(header.as_bytes()).await.expect("send failed");
         let name = ServerName::try_from("localhost").expect("a name");
         TlsConnector::from(client(None, &TLS13)).connect(name, stream).await
     };
@@ -133,11 +133,11 @@ async fn behind_a_balancer_the_client_counts_and_all_of_its_network() {
     }
     assert_eq!(refused(&bench), closed);
     bench.node.measure();
-    assert_eq!(bench.node.metrics.connect_rate_addresses.get(), 3, "not the balancer's");
+    assert_eq!(bench.node.metrics.connect_rate_addresses.get(), 3, "the load balancer's address is not tracked");
 }
 
 #[tokio::test]
-async fn over_quic_it_is_refused_before_the_handshake() {
+async fn quic_connections_over_the_limit_are_rejected_before_the_handshake() {
     let bench = bench();
     let config = client(None, &TLS13);
     let (mut connections, mut refusals) = (Vec::new(), 0);
@@ -155,7 +155,7 @@ async fn over_quic_it_is_refused_before_the_handshake() {
     assert!(refusals > 0 && refused(&bench) == refusals, "{refusals} of {}", refused(&bench));
     let served = connections.len() as u64;
     bench
-        .until("the handshakes of those who came in", |node| node.metrics.handshakes.quic.get() == served)
+        .until("the accepted clients' handshakes", |node| node.metrics.handshakes.quic.get() == served)
         .await;
     assert_eq!(served + refusals, TRIES);
 }

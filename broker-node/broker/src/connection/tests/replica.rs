@@ -34,7 +34,7 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use crate::clock;
 use crate::transport::tls::tests::certificates::key;
 
-/// More than any test needs.
+/// Limits that no test reaches.
 const PLENTY: Limits = Limits {
     queue_messages: 10_000,
     queue_bytes: 10_000_000,
@@ -72,13 +72,13 @@ impl Replica {
     pub(super) async fn start() -> Replica {
         let (mut of_authority, authority_key, leaf_key) = (CertificateParams::default(), key(), key());
         of_authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority = of_authority.self_signed(&authority_key).expect("it is signed").der().to_vec();
+        let authority = of_authority.self_signed(&authority_key).expect("signing failed").der().to_vec();
         let issuer = Issuer::new(of_authority, authority_key);
         let leaf = CertificateParams::new(vec![SERVER_NAME.to_owned()]).expect("a name");
-        let leaf = leaf.signed_by(&leaf_key, &issuer).expect("it is signed").pem();
+        let leaf = leaf.signed_by(&leaf_key, &issuer).expect("signing failed").pem();
         let tls = ServerTlsConfig::new().identity(Identity::from_pem(leaf, leaf_key.serialize_pem()));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("a local address");
         let state = State {
             term: 0,
             rows: MemoryStore::new(),
@@ -135,7 +135,7 @@ impl Replica {
 
     /// Returns the totals for the tenant `default`.
     pub(super) fn sums(&self) -> query::Sums {
-        query::sums(&self.state.lock().rows, "default").expect("rows in memory are read")
+        query::sums(&self.state.lock().rows, "default").expect("reading from memory cannot fail")
     }
 
     /// Purges a credential.
@@ -150,7 +150,7 @@ impl Replica {
     fn hear(&self, node: u64, frame: &MessagesFrame) {
         let mut state = self.state.lock();
         if let Some(desk) = &mut state.desk {
-            desk.handle_frame(clock::since_boot(), node, &frame.items).expect("nodes send frames");
+            desk.handle_frame(clock::since_boot(), node, &frame.items).expect("a valid frame");
         }
         state.drain();
     }
@@ -160,7 +160,7 @@ impl Replica {
             tokio::time::sleep(TICK).await;
             let mut state = self.state.lock();
             let now = clock::since_boot();
-            let is_due = query::is_due(&state.rows, clock::now().wall).expect("rows in memory are read");
+            let is_due = query::is_due(&state.rows, clock::now().wall).expect("reading from memory cannot fail");
             if let Some(desk) = &mut state.desk {
                 desk.handle_timeout(now);
                 if is_due {
@@ -211,7 +211,7 @@ impl State {
             && let Some(entry) = desk.next_entry(clock::now().wall, self.limits)
         {
             self.applied += 1;
-            let applied = apply(&self.rows, self.applied, &entry.into()).expect("rows in memory are read");
+            let applied = apply(&self.rows, self.applied, &entry.into()).expect("reading from memory cannot fail");
             self.rows.commit(&applied.writes);
             desk.handle_landed();
             desk.handle_applied(clock::since_boot(), self.applied, &applied.effects);
@@ -221,8 +221,8 @@ impl State {
     fn open(&mut self, incarnation: &Bytes) -> Result<(u64, Frames), Status> {
         let count = self.nodes.len() as u64;
         let node = *self.nodes.entry(incarnation.clone()).or_insert(count + 1);
-        let incarnation = incarnation[..].try_into().map_err(|_| Status::invalid_argument("no process"))?;
-        let desk = self.desk.as_mut().ok_or_else(|| Status::failed_precondition("it does not lead"))?;
+        let incarnation = incarnation[..].try_into().map_err(|_| Status::invalid_argument("invalid incarnation"))?;
+        let desk = self.desk.as_mut().ok_or_else(|| Status::failed_precondition("not the leader"))?;
         let now = clock::since_boot();
         let rows = (1..=self.nodes.len() as u64).map(|node| NodeRow {
             node,
@@ -243,12 +243,12 @@ type Frames = mpsc::UnboundedReceiver<Result<MessagesFrame, Status>>;
 /// Returns the tenant and filter of each persistent session's subscriptions.
 fn filters(rows: &MemoryStore) -> Vec<(String, String)> {
     let mut filters = Vec::new();
-    for tenant in query::tenants(rows).expect("rows in memory are read") {
+    for tenant in query::tenants(rows).expect("reading from memory cannot fail") {
         let each = |filter: &TopicFilter| {
             filters.push((tenant.clone(), filter.as_str().to_owned()));
             true
         };
-        query::filters(rows, &tenant, each).expect("rows in memory are read");
+        query::filters(rows, &tenant, each).expect("reading from memory cannot fail");
     }
     filters
 }
@@ -263,7 +263,7 @@ fn stored(waiting: query::Waiting) -> StoredMessage {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "that is how errors are mapped")]
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error by value")]
 fn unread(error: revoq_rows::ReadError) -> Status {
     Status::internal(error.to_string())
 }
@@ -277,7 +277,7 @@ impl Messages for Replica {
         request: Request<Streaming<MessagesFrame>>,
     ) -> Result<Response<Self::ServeStream>, Status> {
         let mut frames = request.into_inner();
-        let first = frames.message().await?.ok_or_else(|| Status::cancelled("nothing came"))?;
+        let first = frames.message().await?.ok_or_else(|| Status::cancelled("no first frame"))?;
         let (node, outgoing) = self.state.lock().open(&first.incarnation)?;
         let replica = self.clone();
         tokio::spawn(async move {
@@ -336,7 +336,7 @@ impl Messages for Replica {
     async fn retained(&self, request: Request<RetainedRequest>) -> Result<Response<RetainedReply>, Status> {
         let RetainedRequest { tenant, filter, after, messages_max, .. } = request.into_inner();
         let state = self.state.lock();
-        let filter: TopicFilter = filter.parse().map_err(|_| Status::invalid_argument("no filter"))?;
+        let filter: TopicFilter = filter.parse().map_err(|_| Status::invalid_argument("invalid filter"))?;
         let after: Option<Topic> = after.parse().ok();
         let (found, next) =
             query::retained(&state.rows, &tenant, &filter, after.as_ref(), messages_max as usize)

@@ -21,7 +21,7 @@ fn bench() -> Bench {
 async fn goes_away<S>(bench: &Bench, client: Client<S>) {
     let before = bench.node.sessions.len().1;
     drop(client);
-    bench.until("a kept session", |node| node.sessions.len().1 > before).await;
+    bench.until("an offline session", |node| node.sessions.len().1 > before).await;
 }
 
 /// Returns the first byte, packet identifier and payload of the next PUBLISH.
@@ -35,7 +35,7 @@ async fn publish<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
 }
 
 #[tokio::test]
-async fn what_comes_while_the_client_is_away_waits_for_it() {
+async fn messages_are_queued_for_an_offline_client() {
     let bench = bench();
     let (mut one, present) = bench.tcp_with("one", LASTING).await;
     assert!(!present);
@@ -46,7 +46,7 @@ async fn what_comes_while_the_client_is_away_waits_for_it() {
     goes_away(&bench, one).await;
     two.receive().await;
     two.publish("t", b"2").await;
-    assert_eq!(two.receive().await, Some((0x40, vec![0, 9])), "the session takes it");
+    assert_eq!(two.receive().await, Some((0x40, vec![0, 9])), "the offline session queues the message");
     two.publish_lossy("t", b"lost").await;
     two.ping().await;
     bench.node.measure();
@@ -56,13 +56,13 @@ async fn what_comes_while_the_client_is_away_waits_for_it() {
     assert_eq!(publish(&mut one).await, (0x3a, 1, b"1".to_vec()), "again, with DUP");
     assert_eq!(publish(&mut one).await, (0x32, 2, b"2".to_vec()));
     two.publish("t", b"3").await;
-    assert_eq!(publish(&mut one).await, (0x32, 3, b"3".to_vec()), "it is still subscribed");
+    assert_eq!(publish(&mut one).await, (0x32, 3, b"3".to_vec()), "the subscription should persist");
     bench.node.measure();
     assert_eq!((bench.node.metrics.queued_bytes.get(), bench.node.metrics.sessions_resumed.get()), (0, 1));
 }
 
 #[tokio::test]
-async fn a_connection_that_is_taken_over_hands_its_session_on() {
+async fn a_takeover_transfers_the_session() {
     let bench = bench();
     let (mut one, _) = bench.tcp_with("one", LASTING).await;
     one.subscribe("t").await;
@@ -91,7 +91,7 @@ async fn many_claims_at_once_leave_one_connection_and_its_session() {
     first.subscribe("t").await;
     let attempts = (0..16).map(|_| async {
         let mut client =
-            Client { stream: tokio::net::TcpStream::connect(bench.tcp).await.expect("it listens") };
+            Client { stream: tokio::net::TcpStream::connect(bench.tcp).await.expect("connect failed") };
         client.connect_with("one", LASTING).await
     });
     for (present, reason) in futures_util::future::join_all(attempts).await {
@@ -100,18 +100,18 @@ async fn many_claims_at_once_leave_one_connection_and_its_session() {
     bench.until("one session", |node| node.sessions.len() == (0, 1) && node.access.registry.len() == 0).await;
     let mut two = bench.tcp("two").await;
     two.publish("t", b"1").await;
-    assert_eq!(two.receive().await, Some((0x40, vec![0, 9])), "it is still subscribed");
+    assert_eq!(two.receive().await, Some((0x40, vec![0, 9])), "the subscription should persist");
     assert_eq!(publish(&mut bench.tcp_with("one", LASTING).await.0).await.2, b"1");
 }
 
 #[tokio::test]
-async fn sessions_end_when_their_time_is_over_and_their_wills_do_not_wait() {
+async fn session_expiry_publishes_a_delayed_will_early() {
     let bench = bench();
     let mut witness = bench.tcp("witness").await;
     witness.subscribe("will").await;
     let (one, _) = bench.tcp_with("one", Connect { expiry_s: 1, will_delay_s: Some(60), ..LASTING }).await;
     goes_away(&bench, one).await;
-    bench.until("an end", |node| node.sessions.len() == (1, 0)).await;
+    bench.until("the session to end", |node| node.sessions.len() == (1, 0)).await;
     let (_, body) = witness.receive().await.expect("the will");
     assert!(body.ends_with(b"gone"));
     assert_eq!(bench.node.metrics.sessions_expired.get(), 1);
@@ -120,7 +120,7 @@ async fn sessions_end_when_their_time_is_over_and_their_wills_do_not_wait() {
 }
 
 #[tokio::test]
-async fn a_will_waits_for_its_delay_unless_the_client_is_back() {
+async fn a_will_is_published_after_its_delay_unless_the_client_reconnects() {
     let bench = bench();
     let mut witness = bench.tcp("witness").await;
     witness.subscribe("will").await;
@@ -135,11 +135,11 @@ async fn a_will_waits_for_its_delay_unless_the_client_is_back() {
     assert_eq!((first, &body[body.len() - 4..]), (0x30, &b"gone"[..]));
     assert!(away.elapsed().as_millis() >= 900, "{:?}", away.elapsed());
     witness.ping().await;
-    assert_eq!(bench.node.sessions.len(), (1, 1), "the session goes on");
+    assert_eq!(bench.node.sessions.len(), (1, 1), "the session should persist");
 }
 
 #[tokio::test]
-async fn a_session_that_begins_anew_releases_the_will_of_the_one_before() {
+async fn a_clean_start_publishes_the_will_of_the_previous_session() {
     let bench = bench();
     let mut witness = bench.tcp("witness").await;
     witness.subscribe("will").await;
@@ -150,7 +150,7 @@ async fn a_session_that_begins_anew_releases_the_will_of_the_one_before() {
 }
 
 #[tokio::test]
-async fn limits_of_sessions_that_wait() {
+async fn offline_session_limits_are_enforced() {
     let session = revoq_session::Config { queue_max: 2, ..Limits::default().session };
     let limits = Limits { sessions_away_max: 1, session, ..Limits::default() };
     let bench = bench_with(Limits { queued_bytes_max: 1_000, ..limits });
@@ -158,13 +158,13 @@ async fn limits_of_sessions_that_wait() {
     one.subscribe("t").await;
     goes_away(&bench, one).await;
     drop(bench.tcp_with("two", LASTING).await);
-    bench.until("a session that is not kept", |node| node.metrics.limits.sessions.get() == 1).await;
+    bench.until("a dropped session", |node| node.metrics.limits.sessions.get() == 1).await;
     // A session that is taken over needs no offline slot.
     let (_two, _) = bench.tcp_with("two", LASTING).await;
     let (two, present) = bench.tcp_with("two", LASTING).await;
     assert!(present);
     drop(two);
-    bench.until("another that is not kept", |node| node.metrics.limits.sessions.get() == 2).await;
+    bench.until("a second dropped session", |node| node.metrics.limits.sessions.get() == 2).await;
     let mut three = bench.tcp("three").await;
     for payload in ["1", "2", "3"] {
         three.publish("t", payload.as_bytes()).await;
@@ -189,7 +189,7 @@ async fn a_revocation_discards_the_session_and_a_suspension_does_not() {
     one.subscribe("t").await;
     assert_eq!(bench.apply(tenant(State::Suspended)), 1);
     one.is_cut(0x98).await;
-    bench.until("a kept session", |node| node.sessions.len() == (0, 1)).await;
+    bench.until("an offline session", |node| node.sessions.len() == (0, 1)).await;
     bench.apply(tenant(State::Active));
     let (mut one, present) = bench.tcp_with("one", LASTING).await;
     assert!(present);
@@ -201,13 +201,13 @@ async fn a_revocation_discards_the_session_and_a_suspension_does_not() {
     assert!(!present);
     goes_away(&bench, one).await;
     bench.apply(tenant(State::Deleted));
-    assert_eq!(bench.node.sessions.len(), (0, 0), "one whose client is away goes as well");
+    assert_eq!(bench.node.sessions.len(), (0, 0), "an offline session is discarded too");
     let left = bench.node.sessions.count(Some(&Fingerprint([0; 32])), &|_| true);
     assert_eq!(left, Waiting::default());
 }
 
 #[tokio::test]
-async fn a_member_of_a_group_that_is_away_gets_what_no_other_takes() {
+async fn an_offline_group_member_gets_messages_only_when_no_member_is_online() {
     let bench = bench();
     let (mut away, _) = bench.tcp_with("away", LASTING).await;
     let mut here = bench.tcp("here").await;
@@ -226,12 +226,12 @@ async fn a_member_of_a_group_that_is_away_gets_what_no_other_takes() {
     assert_eq!(publisher.receive().await, Some((0x40, vec![0, 9])));
     let (mut away, _) = bench.tcp_with("away", LASTING).await;
     for payload in [b"1", b"2", b"3", b"4"] {
-        assert_eq!(publish(&mut away).await.2, payload, "the other had not acknowledged the first three");
+        assert_eq!(publish(&mut away).await.2, payload, "the other member did not acknowledge the first three");
     }
 }
 
 #[tokio::test]
-async fn what_a_member_of_a_group_did_not_acknowledge_goes_to_another_when_its_session_ends() {
+async fn unacknowledged_shared_messages_are_reassigned_when_a_session_ends() {
     let bench = bench();
     let (mut one, mut publisher) = (bench.tcp("one").await, bench.tcp("publisher").await);
     one.subscribe("$share/g/+").await;
@@ -257,7 +257,7 @@ async fn what_a_member_of_a_group_did_not_acknowledge_goes_to_another_when_its_s
 
 /// Covers messages that arrive between the last read or write and the end of the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_lost_at_the_moment_at_which_a_connection_breaks() {
+async fn no_message_is_lost_when_a_connection_breaks() {
     const MESSAGES: u8 = 150;
     let bench = bench();
     let mut two = bench.tcp("two").await;

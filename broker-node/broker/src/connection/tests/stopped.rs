@@ -26,21 +26,21 @@ const STOPPED_FOR: u64 = 700_000;
 /// Returns an accepted connection that only the test polls, and its client.
 async fn connection(bench: &Bench) -> (Connection, Client<TcpStream>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("it listens");
-    let (socket, address) = listener.accept().await.expect("it connects");
+    let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connect failed");
+    let (socket, address) = listener.accept().await.expect("accept failed");
     let mut client = Client { stream };
     let arrival = Arrival { evidence: Evidence::Anonymous, address, transport: Transport::Tcp };
     let arrival = Arc::new(arrival);
     let mut connection = Connection::new(bench.node.server.clone(), Stream::Plain(socket), arrival.clone());
     let serve = async {
         let Event::Connect(request) = poll_fn(|cx| connection.poll(cx)).await else {
-            panic!("CONNECT comes")
+            panic!("expected CONNECT")
         };
         let admission = connection.admit(&arrival, &request, Saying::InConnect, None).await;
         connection.session.handle_admission(clock::tick(clock::now()), admission);
         let answered = poll_fn(|cx| Poll::Ready(connection.poll_write(cx))).await;
-        answered.expect("no fault");
-        assert!(connection.unwritten.is_empty(), "CONNACK leaves");
+        answered.expect("write failed");
+        assert!(connection.unwritten.is_empty(), "CONNACK should be written");
     };
     let (code, ()) = tokio::join!(client.connect("by hand"), serve);
     assert_eq!(code, 0);
@@ -64,7 +64,7 @@ fn bench() -> Bench {
 }
 
 #[tokio::test]
-async fn what_was_read_is_not_published_after_it() {
+async fn buffered_input_is_not_published_after_the_lease_expires() {
     let bench = bench();
     let (mut connection, mut client) = connection(&bench).await;
     client.publish("t", b"1").await;
@@ -79,7 +79,7 @@ async fn what_was_read_is_not_published_after_it() {
 }
 
 #[tokio::test]
-async fn what_was_to_be_sent_is_not_sent_after_it() {
+async fn buffered_output_is_not_sent_after_the_lease_expires() {
     let bench = bench();
     let (mut connection, mut client) = connection(&bench).await;
     client.publish("t", b"1").await;
@@ -88,15 +88,15 @@ async fn what_was_to_be_sent_is_not_sent_after_it() {
         Ok(_) if connection.unread.is_empty() => Poll::Pending,
         read => Poll::Ready(read.map(|_| connection.drain_outputs(now).is_none())),
     });
-    assert!(read.await.expect("it is read"), "nothing ends the session yet");
+    assert!(read.await.expect("read failed"), "nothing ends the session yet");
     stop(&bench);
     let written = poll_fn(|cx| Poll::Ready(connection.poll_write(cx))).await;
-    assert!(written.expect("no fault"), "the next round ends it");
+    assert!(written.expect("write failed"), "the next round should end the session");
     let event = poll_fn(|cx| connection.poll(cx)).await;
     assert!(matches!(event, Event::Shut(Shut::Lapsed)));
     drop(connection);
     let mut rest = Vec::new();
-    // The end may be a reset; what matters is that no PUBACK came before it.
+    // The stream may end with a reset. The test only checks that no PUBACK preceded it.
     let _ = client.stream.read_to_end(&mut rest).await;
     assert!(rest.is_empty(), "PUBACK was sent: {rest:?}");
 }

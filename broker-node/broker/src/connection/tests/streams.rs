@@ -38,13 +38,13 @@ async fn data(connection: &Connection) -> Quic {
 
 impl Quic {
     fn finish(&mut self) {
-        self.stream.writer_mut().finish().expect("it is open");
+        self.stream.writer_mut().finish().expect("the stream should be open");
     }
 
     /// Expects a QoS 1 PUBLISH with this payload, and returns its packet identifier.
     async fn message(&mut self, payload: &[u8]) -> [u8; 2] {
         let (first, body) = self.receive().await.expect("a message");
-        assert_eq!(first & 0xf6, 0x32, "PUBLISH of QoS 1, not {first:02x}");
+        assert_eq!(first & 0xf6, 0x32, "expected a QoS 1 PUBLISH, got {first:02x}");
         assert!(body.ends_with(payload), "{body:?}");
         let topic = usize::from(body[1]);
         [body[2 + topic], body[3 + topic]]
@@ -55,13 +55,13 @@ impl Quic {
     }
 
     async fn is_acknowledged(&mut self) {
-        let (first, body) = self.receive().await.expect("an answer");
+        let (first, body) = self.receive().await.expect("a response");
         assert_eq!((first, &body[..2]), (0x40, &[0, 9][..]), "PUBACK");
     }
 }
 
 #[tokio::test]
-async fn each_stream_has_its_answers_and_its_messages() {
+async fn each_stream_carries_its_own_responses_and_messages() {
     let bench = bench();
     let (connection, mut control) = connected(&bench, "one").await;
     let mut streams = Vec::new();
@@ -99,7 +99,7 @@ async fn each_stream_has_its_answers_and_its_messages() {
 }
 
 #[tokio::test]
-async fn what_is_retained_comes_on_the_stream_that_subscribes() {
+async fn retained_messages_arrive_on_the_subscribing_stream() {
     let bench = bench();
     let mut tcp = bench.tcp("tcp").await;
     for number in 0..100 {
@@ -117,7 +117,7 @@ async fn what_is_retained_comes_on_the_stream_that_subscribes() {
 }
 
 #[tokio::test]
-async fn what_comes_before_connack_waits_for_it() {
+async fn data_streams_are_not_read_before_connack() {
     let bench = bench();
     let (connection, mut control) = open(bench.multi_stream, &client(None, &TLS13)).await;
     let mut early = data(&connection).await;
@@ -126,7 +126,7 @@ async fn what_comes_before_connack_waits_for_it() {
     assert!(!subscribe.is_finished());
     assert_eq!((bench.node.access.registry.len(), bench.node.metrics.data_streams.get()), (0, 0));
     assert_eq!(control.connect("early").await, 0);
-    let (granted, mut early) = subscribe.await.expect("it ends");
+    let (granted, mut early) = subscribe.await.expect("the task panicked");
     assert_eq!(granted, 1);
     control.publish("t", b"m").await;
     early.message(b"m").await;
@@ -134,7 +134,7 @@ async fn what_comes_before_connack_waits_for_it() {
     let (connection, mut refused) = open(bench.multi_stream, &client(None, &TLS13)).await;
     let mut stream = data(&connection).await;
     stream.publish("t", b"never").await;
-    bench.until("its handshake", |node| node.metrics.handshakes.quic.get() == 2).await;
+    bench.until("the second handshake", |node| node.metrics.handshakes.quic.get() == 2).await;
     bench.apply(setting("client_certificate", "required"));
     assert_eq!(refused.connect("refused").await, 0x87);
     closed(&connection).await;
@@ -142,7 +142,7 @@ async fn what_comes_before_connack_waits_for_it() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_not_read_holds_up_no_other_and_then_is_too_slow() {
+async fn a_stalled_stream_blocks_no_other_until_its_queue_overflows() {
     let session = revoq_session::Config { queue_max: 5, ..revoq_session::Config::default() };
     let bench = Bench::new(Limits { session, ..Limits::default() }, [optional()]);
     let (connection, mut control) = connected(&bench, "one").await;
@@ -167,13 +167,13 @@ async fn a_stream_that_is_not_read_holds_up_no_other_and_then_is_too_slow() {
     }
     control.is_cut(0x97).await;
     closed(&connection).await;
-    bench.until("the others alone", |node| node.access.registry.len() == 1).await;
+    bench.until("only the TCP client to remain", |node| node.access.registry.len() == 1).await;
 }
 
 /// If a client does not read the responses on one stream, the broker stops reading that stream but serves the
 /// others.
 #[tokio::test]
-async fn answers_that_are_not_read_hold_up_their_own_stream_alone() {
+async fn unread_responses_block_only_their_own_stream() {
     let bench = bench();
     let (connection, mut control) = connected(&bench, "one").await;
     let mut deaf = data(&connection).await;
@@ -207,8 +207,8 @@ async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
         tcp.publish("t", b"first").await;
         let id = stream.message(b"first").await;
         if is_reset {
-            stream.stream.writer_mut().reset(7_u8.into()).expect("it is open");
-            stream.stream.reader_mut().stop(7_u8.into()).expect("it is open");
+            stream.stream.writer_mut().reset(7_u8.into()).expect("the stream should be open");
+            stream.stream.reader_mut().stop(7_u8.into()).expect("the stream should be open");
         } else {
             // Packets sent before the end of the stream are acknowledged.
             stream.publish("x", b"").await;
@@ -237,7 +237,7 @@ async fn a_closed_stream_leaves_its_messages_to_the_control_stream() {
 }
 
 #[tokio::test]
-async fn all_that_came_before_the_end_of_a_stream_is_answered() {
+async fn packets_before_the_end_of_a_stream_are_acknowledged() {
     let session = revoq_session::Config { publish_rate_max: Some(50), ..revoq_session::Config::default() };
     let bench = Bench::new(Limits { session, ..Limits::default() }, [optional()]);
     let (connection, mut control) = connected(&bench, "one").await;
@@ -255,7 +255,7 @@ async fn all_that_came_before_the_end_of_a_stream_is_answered() {
 }
 
 #[tokio::test]
-async fn a_session_goes_on_over_the_control_stream() {
+async fn a_session_resumes_on_the_control_stream() {
     let bench = bench();
     let lasting = |clean_start| Connect { clean_start, expiry_s: 60, will_delay_s: None };
     let (connection, mut control) = open(bench.multi_stream, &client(None, &TLS13)).await;
@@ -266,7 +266,7 @@ async fn a_session_goes_on_over_the_control_stream() {
     tcp.publish("t", b"sent").await;
     let id = stream.message(b"sent").await;
     connection.close(0_u8.into(), b"");
-    bench.until("it is away", |node| node.access.registry.len() == 1).await;
+    bench.until("the client to go offline", |node| node.access.registry.len() == 1).await;
     tcp.publish("t", b"kept").await;
     let (connection, mut control) = open(bench.multi_stream, &client(None, &TLS13)).await;
     assert_eq!(control.connect_with("one", lasting(false)).await, (true, 0));
@@ -282,7 +282,7 @@ async fn a_session_goes_on_over_the_control_stream() {
 }
 
 #[tokio::test]
-async fn what_belongs_on_the_control_stream_ends_the_connection_elsewhere() {
+async fn control_packets_on_a_data_stream_close_the_connection() {
     let bench = bench();
     // PINGREQ, DISCONNECT, AUTH, CONNECT, and the server's own CONNACK.
     let connect = super::bench::connect("one");
@@ -302,11 +302,11 @@ async fn what_belongs_on_the_control_stream_ends_the_connection_elsewhere() {
     assert_eq!(stream.subscribe("t").await, 1);
     control.finish();
     closed(&connection).await;
-    bench.until("nobody", |node| node.access.registry.len() == 0).await;
+    bench.until("no clients", |node| node.access.registry.len() == 0).await;
 }
 
 #[tokio::test]
-async fn no_more_are_opened_than_may_be() {
+async fn the_data_stream_limit_is_enforced() {
     let bench = Bench::new(Limits { quic_streams_max: 2, ..Limits::default() }, [optional()]);
     let (connection, mut control) = connected(&bench, "one").await;
     let mut streams = [data(&connection).await, data(&connection).await];
@@ -321,7 +321,7 @@ async fn no_more_are_opened_than_may_be() {
     assert_eq!(bench.node.metrics.data_streams.get(), 2);
     streams[0].finish();
     assert_eq!(streams[0].receive().await, None);
-    third.await.expect("there is room again");
+    third.await.expect("another stream should be allowed");
 }
 
 #[tokio::test]
@@ -382,7 +382,7 @@ async fn nothing_passes_a_shut_gate_on_any_stream() {
 }
 
 #[tokio::test]
-async fn requiring_certificates_cuts_those_without() {
+async fn requiring_certificates_cuts_anonymous_clients() {
     let (bench, leaf) = with_authority();
     let (with, mut kept) = open(bench.multi_stream, &client(Some(&leaf), &TLS13)).await;
     assert_eq!(kept.connect("with").await, 0);

@@ -39,8 +39,8 @@ async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> tungstenite::R
 }
 
 async fn ws(bench: &Bench) -> WebSocketStream<TcpStream> {
-    let socket = TcpStream::connect(bench.ws).await.expect("it listens");
-    upgrade(socket).await.expect("it is a WebSocket")
+    let socket = TcpStream::connect(bench.ws).await.expect("connect failed");
+    upgrade(socket).await.expect("the upgrade should succeed")
 }
 
 async fn wss(
@@ -61,7 +61,7 @@ fn framed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         loop {
             tokio::select! {
                 message = socket.next() => match message {
-                    Some(Ok(Message::Binary(payload))) => inner.write_all(&payload).await.expect("it fits"),
+                    Some(Ok(Message::Binary(payload))) => inner.write_all(&payload).await.expect("write failed"),
                     Some(Ok(_)) => {}
                     Some(Err(_)) | None => return,
                 },
@@ -82,14 +82,14 @@ fn framed<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 
 /// Expects another message, and returns it.
 async fn next<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut WebSocketStream<S>) -> Message {
-    let next = tokio::time::timeout(PATIENCE, socket.next()).await.expect("something comes");
-    next.expect("it is not the end").expect("a frame")
+    let next = tokio::time::timeout(PATIENCE, socket.next()).await.expect("timed out waiting for data");
+    next.expect("the stream ended").expect("a frame")
 }
 
 /// Returns the WebSocket of an accepted client.
 async fn connected(bench: &Bench, client_id: &str) -> WebSocketStream<TcpStream> {
     let mut socket = ws(bench).await;
-    socket.send(Message::binary(connect(client_id))).await.expect("it is sent");
+    socket.send(Message::binary(connect(client_id))).await.expect("send failed");
     let answer = next(&mut socket).await.into_data();
     assert_eq!((answer[0], answer[3]), (0x20, 0), "CONNACK");
     socket
@@ -99,14 +99,14 @@ async fn connected(bench: &Bench, client_id: &str) -> WebSocketStream<TcpStream>
 async fn close_code<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut WebSocketStream<S>) -> u16 {
     let listen = async {
         loop {
-            match socket.next().await.expect("a last word").expect("a close frame") {
+            match socket.next().await.expect("the stream ended").expect("a close frame") {
                 Message::Close(Some(frame)) => return u16::from(frame.code),
                 Message::Close(None) => panic!("no code"),
                 _ => {}
             }
         }
     };
-    let code = tokio::time::timeout(PATIENCE, listen).await.expect("a last word");
+    let code = tokio::time::timeout(PATIENCE, listen).await.expect("timed out waiting for the close frame");
     let end = tokio::time::timeout(PATIENCE, socket.next()).await.expect("the end");
     assert!(end.is_none(), "{end:?}");
     code
@@ -146,7 +146,7 @@ async fn messages_pass_between_all_transports() {
 }
 
 #[tokio::test]
-async fn packets_and_frames_have_nothing_to_do_with_each_other() {
+async fn packets_need_not_align_with_frames() {
     let bench = bench();
     let mut socket = ws(&bench).await;
     let mut packets = connect("one");
@@ -157,9 +157,9 @@ async fn packets_and_frames_have_nothing_to_do_with_each_other() {
     let frame = |payload: &[u8], data, is_final| {
         Message::Frame(Frame::message(payload.to_vec(), OpCode::Data(data), is_final))
     };
-    socket.feed(frame(first, Data::Binary, false)).await.expect("it is sent");
-    socket.feed(frame(second, Data::Continue, false)).await.expect("it is sent");
-    socket.send(Message::Ping(b"within"[..].into())).await.expect("it is sent");
+    socket.feed(frame(first, Data::Binary, false)).await.expect("send failed");
+    socket.feed(frame(second, Data::Continue, false)).await.expect("send failed");
+    socket.send(Message::Ping(b"within"[..].into())).await.expect("send failed");
     let mut answers = Vec::new();
     let mut pongs = 0;
     while pongs == 0 || answers.last() != Some(&0) || !answers.ends_with(&[0xd0, 0]) {
@@ -168,8 +168,8 @@ async fn packets_and_frames_have_nothing_to_do_with_each_other() {
             Message::Pong(payload) => {
                 assert_eq!(&payload[..], b"within");
                 pongs += 1;
-                socket.feed(frame(&third[..1], Data::Continue, false)).await.expect("it is sent");
-                socket.send(frame(&third[1..], Data::Continue, true)).await.expect("it is sent");
+                socket.feed(frame(&third[..1], Data::Continue, false)).await.expect("send failed");
+                socket.send(frame(&third[1..], Data::Continue, true)).await.expect("send failed");
             }
             other => panic!("{other:?}"),
         }
@@ -181,32 +181,32 @@ async fn packets_and_frames_have_nothing_to_do_with_each_other() {
 }
 
 #[tokio::test]
-async fn what_breaks_the_rules_is_closed_with_its_code() {
+async fn protocol_violations_close_with_the_matching_code() {
     let limits = Limits { packet_size_max: 1000, ..Limits::default() };
     let bench = Bench::new(limits, [optional()]);
     let mut text = connected(&bench, "text").await;
-    text.send(Message::text("MQTT")).await.expect("it is sent");
+    text.send(Message::text("MQTT")).await.expect("send failed");
     assert_eq!(close_code(&mut text).await, 1003);
     drop(text);
     let mut large = connected(&bench, "large").await;
     // The header alone causes the rejection, without waiting for the payload.
-    large.get_mut().write_all(&[0x82, 0xff, 0, 0, 0, 1, 0, 0, 0, 0, 1, 2, 3, 4]).await.expect("it is sent");
+    large.get_mut().write_all(&[0x82, 0xff, 0, 0, 0, 1, 0, 0, 0, 0, 1, 2, 3, 4]).await.expect("send failed");
     assert_eq!(close_code(&mut large).await, 1009);
     drop(large);
     let mut unmasked = connected(&bench, "unmasked").await;
-    unmasked.get_mut().write_all(&[0x82, 2, 0xc0, 0]).await.expect("it is sent");
+    unmasked.get_mut().write_all(&[0x82, 2, 0xc0, 0]).await.expect("send failed");
     assert_eq!(close_code(&mut unmasked).await, 1002);
     drop(unmasked);
     // Input after a violation is ignored, and does not turn the close into a reset.
     let mut flood = connected(&bench, "flood").await;
     let bytes = [&[0x81, 0x80, 1, 2, 3, 4][..], &[0xff; 100_000]].concat();
-    flood.get_mut().write_all(&bytes).await.expect("it is sent");
+    flood.get_mut().write_all(&bytes).await.expect("send failed");
     assert_eq!(close_code(&mut flood).await, 1003);
     drop(flood);
     let mut leaves = connected(&bench, "leaves").await;
-    leaves.close(None).await.expect("it is sent");
+    leaves.close(None).await.expect("send failed");
     while let Some(message) = leaves.next().await {
-        message.expect("an orderly end");
+        message.expect("a clean close");
     }
     bench.until("an empty registry", |node| node.access.registry.len() == 0).await;
     bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
@@ -214,13 +214,13 @@ async fn what_breaks_the_rules_is_closed_with_its_code() {
 }
 
 #[tokio::test]
-async fn pings_are_answered_while_nothing_else_happens_and_cost_no_memory() {
+async fn pings_are_answered_on_an_idle_connection_without_queueing() {
     let bench = bench();
     let mut socket = connected(&bench, "pings").await;
     for number in 0..20_000_u32 {
-        socket.feed(Message::Ping(number.to_be_bytes().to_vec().into())).await.expect("it is sent");
+        socket.feed(Message::Ping(number.to_be_bytes().to_vec().into())).await.expect("send failed");
     }
-    socket.flush().await.expect("it is sent");
+    socket.flush().await.expect("send failed");
     let mut pongs = 0_u32;
     loop {
         let Message::Pong(payload) = next(&mut socket).await else { panic!("no pong") };
@@ -230,7 +230,7 @@ async fn pings_are_answered_while_nothing_else_happens_and_cost_no_memory() {
         }
     }
     assert!(pongs >= 1);
-    socket.send(Message::Ping(b"idle"[..].into())).await.expect("it is sent");
+    socket.send(Message::Ping(b"idle"[..].into())).await.expect("send failed");
     assert_eq!(next(&mut socket).await, Message::Pong(b"idle"[..].into()));
 }
 
@@ -242,12 +242,12 @@ fn with_authority() -> (Bench, Leaf) {
 }
 
 #[tokio::test]
-async fn the_cut_is_told_by_each_layer() {
+async fn a_cut_closes_mqtt_websocket_and_tls_cleanly() {
     let (bench, leaf) = with_authority();
     for version in [&TLS12, &TLS13] {
         let config = client(Some(&leaf), version);
-        let mut socket = wss(&bench, &config).await.expect("it is accepted");
-        socket.send(Message::binary(connect("session"))).await.expect("it is sent");
+        let mut socket = wss(&bench, &config).await.expect("handshake failed");
+        socket.send(Message::binary(connect("session"))).await.expect("send failed");
         let answer = next(&mut socket).await.into_data();
         assert_eq!((answer[0], answer[3]), (0x20, 0));
         assert_eq!(bench.apply(denied(&leaf)), 1);
@@ -257,7 +257,7 @@ async fn the_cut_is_told_by_each_layer() {
         // An end without close_notify would be an error.
         assert_eq!(socket.get_mut().read(&mut [0; 10]).await.expect("close_notify"), 0);
         if let Ok(mut again) = wss(&bench, &config).await {
-            again.send(Message::binary(connect("again"))).await.expect("it is sent");
+            again.send(Message::binary(connect("again"))).await.expect("send failed");
             let answer = next(&mut again).await.into_data();
             assert_eq!(answer[3], 0x87);
         }
@@ -267,26 +267,26 @@ async fn the_cut_is_told_by_each_layer() {
 }
 
 #[tokio::test]
-async fn a_ticket_brings_no_suspended_certificate_in() {
+async fn resumption_does_not_admit_a_suspended_certificate() {
     let (bench, leaf) = with_authority();
     bench.node.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
     let config = client(Some(&leaf), &TLS13);
-    let mut session = framed(wss(&bench, &config).await.expect("it is accepted"), PIPE);
+    let mut session = framed(wss(&bench, &config).await.expect("handshake failed"), PIPE);
     assert_eq!(session.connect("session").await, 0);
     session.ping().await;
     bench.apply(denied(&leaf));
     session.is_cut(0x98).await;
-    let mut again = framed(wss(&bench, &config).await.expect("a ticket resumes"), PIPE);
+    let mut again = framed(wss(&bench, &config).await.expect("resumption failed"), PIPE);
     assert_eq!(again.connect("again").await, 0x87);
     assert_eq!(bench.node.metrics.handshakes.resumed.get(), 1);
 }
 
 #[tokio::test]
-async fn requiring_certificates_cuts_those_without() {
+async fn requiring_certificates_cuts_anonymous_clients() {
     let (bench, leaf) = with_authority();
-    let mut with = framed(wss(&bench, &client(Some(&leaf), &TLS13)).await.expect("it is accepted"), PIPE);
+    let mut with = framed(wss(&bench, &client(Some(&leaf), &TLS13)).await.expect("handshake failed"), PIPE);
     let anonymous = client(None, &TLS13);
-    let mut without = framed(wss(&bench, &anonymous).await.expect("it is accepted"), PIPE);
+    let mut without = framed(wss(&bench, &anonymous).await.expect("handshake failed"), PIPE);
     let mut plain = framed(ws(&bench).await, PIPE);
     for (client, name) in [(&mut with, "with"), (&mut without, "without"), (&mut plain, "plain")] {
         assert_eq!(client.connect(name).await, 0, "{name}");
@@ -304,7 +304,7 @@ async fn a_client_that_never_reads_is_reset_within_the_deadline() {
     let bench = Bench::new(Limits::default(), [optional(), setting("cut_deadline", "300ms")]);
     let mut deaf = connected(&bench, "deaf").await;
     let subscribe = [0x82, 7, 0, 1, 0, 0, 1, b't', 1];
-    deaf.send(Message::binary(subscribe.to_vec())).await.expect("it is sent");
+    deaf.send(Message::binary(subscribe.to_vec())).await.expect("send failed");
     next(&mut deaf).await;
     let mut loud = bench.tcp("loud").await;
     for _ in 0..40 {
@@ -333,43 +333,43 @@ async fn slow_clients_are_closed_at_each_stage() {
     let bench = Bench::new(limits, [optional()]);
     let request = b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\n";
     // Send one byte at a time, indefinitely.
-    let mut slow = TcpStream::connect(bench.ws).await.expect("it listens");
+    let mut slow = TcpStream::connect(bench.ws).await.expect("connect failed");
     let start = Instant::now();
     while slow.write_all(&request[..1]).await.is_ok() {
-        assert!(start.elapsed() < PATIENCE, "it is served for ever");
+        assert!(start.elapsed() < PATIENCE, "the slow client was never closed");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    bench.until("a count", |node| node.metrics.handshakes.timed_out.get() == 1).await;
-    let mut secure = secure(bench.wss, &client(None, &TLS13)).await.expect("it is accepted");
-    secure.write_all(request).await.expect("it is sent");
-    bench.until("another", |node| node.metrics.handshakes.timed_out.get() == 2).await;
+    bench.until("the failure to be counted", |node| node.metrics.handshakes.timed_out.get() == 1).await;
+    let mut secure = secure(bench.wss, &client(None, &TLS13)).await.expect("handshake failed");
+    secure.write_all(request).await.expect("send failed");
+    bench.until("a second timeout", |node| node.metrics.handshakes.timed_out.get() == 2).await;
     // Send all but the last byte of a frame.
     let mut stalled = ws(&bench).await;
     let mut frame = Vec::new();
     let mut whole = Frame::message(connect("stalled"), OpCode::Data(Data::Binary), true);
     whole.header_mut().mask = Some([1, 2, 3, 4]);
-    whole.format(&mut frame).expect("memory takes it");
-    stalled.get_mut().write_all(&frame[..frame.len() - 1]).await.expect("it is sent");
+    whole.format(&mut frame).expect("writing to memory cannot fail");
+    stalled.get_mut().write_all(&frame[..frame.len() - 1]).await.expect("send failed");
     assert_eq!(close_code(&mut stalled).await, 1000);
     bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
 }
 
 #[tokio::test]
-async fn a_refused_request_is_told_and_counted() {
+async fn a_rejected_upgrade_gets_a_response_and_is_counted() {
     let bench = bench();
     let mut request = "ws://localhost/other".into_client_request().expect("a request");
     request.headers_mut().insert("Sec-WebSocket-Protocol", "mqtt".parse().expect("a value"));
     for tls in [false, true] {
         let refused = if tls {
-            let stream = secure(bench.wss, &client(None, &TLS13)).await.expect("it is accepted");
+            let stream = secure(bench.wss, &client(None, &TLS13)).await.expect("handshake failed");
             client_async(request.clone(), stream).await.err()
         } else {
-            let socket = TcpStream::connect(bench.ws).await.expect("it listens");
+            let socket = TcpStream::connect(bench.ws).await.expect("connect failed");
             client_async(request.clone(), socket).await.err()
         };
         let Some(tungstenite::Error::Http(response)) = refused else { panic!("{refused:?}") };
         assert_eq!(response.status(), 404);
     }
-    bench.until("two counts", |node| node.metrics.handshakes.no_websocket.get() == 2).await;
+    bench.until("two failures", |node| node.metrics.handshakes.no_websocket.get() == 2).await;
     bench.until("no socket", |node| node.metrics.connections.get() == 0).await;
 }

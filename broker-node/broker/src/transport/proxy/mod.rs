@@ -25,9 +25,9 @@ const BODY_MAX: usize = 4096;
 /// An error reading the header, which closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Fault {
-    #[error("the peer went away within the PROXY header")]
+    #[error("the peer disconnected before the PROXY header was complete")]
     Gone,
-    #[error("there is no PROXY header, although the listener expects one")]
+    #[error("the listener requires a PROXY header, but the peer sent none")]
     Missing,
     #[error("the PROXY header is malformed or too long")]
     Malformed,

@@ -6,7 +6,7 @@ use super::*;
 
 /// Builds a version 2 header with this command, family and body.
 fn binary(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(body.len()).expect("short").to_be_bytes();
+    let length = u16::try_from(body.len()).expect("the length should fit").to_be_bytes();
     [&SIGNATURE[..], &[command, family], &length, body].concat()
 }
 
@@ -20,9 +20,9 @@ fn v6() -> Vec<u8> {
 /// Sends `bytes` in chunks of `size`, and returns the parse result and the unread remainder.
 async fn read_from(bytes: &[u8], size: usize) -> (Result<Option<SocketAddr>, Fault>, Vec<u8>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("it listens");
-    let (mut server, _) = listener.accept().await.expect("it connects");
-    client.set_nodelay(true).expect("it is a socket");
+    let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connect failed");
+    let (mut server, _) = listener.accept().await.expect("accept failed");
+    client.set_nodelay(true).expect("cannot set TCP_NODELAY");
     let send = async {
         for piece in bytes.chunks(size) {
             // The reader may have given up.
@@ -35,7 +35,7 @@ async fn read_from(bytes: &[u8], size: usize) -> (Result<Option<SocketAddr>, Fau
         let read = read(&mut server).await;
         let mut rest = Vec::new();
         if read.is_ok() {
-            server.read_to_end(&mut rest).await.expect("it ends in order");
+            server.read_to_end(&mut rest).await.expect("the stream should end cleanly");
         }
         (read, rest)
     };
@@ -47,7 +47,7 @@ fn address(text: &str) -> Result<Option<SocketAddr>, Fault> {
 }
 
 #[tokio::test]
-async fn headers_name_the_client_and_not_a_byte_more_is_read() {
+async fn headers_yield_the_client_address_and_consume_nothing_else() {
     let with_extensions = [&V4[..], &[0x03, 0, 4, 1, 2, 3, 4]].concat();
     for (header, expected) in [
         (b"PROXY TCP4 203.0.113.7 192.0.2.1 54321 8883\r\n".to_vec(), address("203.0.113.7:54321")),
@@ -71,7 +71,7 @@ async fn headers_name_the_client_and_not_a_byte_more_is_read() {
 }
 
 #[tokio::test]
-async fn what_is_no_header_is_refused() {
+async fn invalid_headers_are_rejected() {
     let long = format!("PROXY UNKNOWN {}\r\n", "x".repeat(100));
     let short = |bytes: &[u8]| bytes.to_vec();
     for (bytes, fault) in [
@@ -107,7 +107,7 @@ async fn what_is_no_header_is_refused() {
 }
 
 #[test]
-fn no_bytes_make_it_panic() {
+fn random_input_does_not_panic() {
     let mut random = rand::rngs::SmallRng::seed_from_u64(1);
     for _ in 0..20_000 {
         let mut bytes: Vec<u8> = (0..random.random_range(0..80_usize)).map(|_| random.random()).collect();

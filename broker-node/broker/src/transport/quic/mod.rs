@@ -59,7 +59,7 @@ impl Quic {
             return Poll::Ready(Ok(()));
         }
         let delivered = self.delivered.get_or_insert_with(|| {
-            // It may be closed already.
+            // The stream may already be closed.
             let _ = self.send.finish();
             Box::pin(self.send.stopped())
         });

@@ -101,7 +101,7 @@ impl DataStream {
     /// Finishes an ending stream. Call this after the last byte is written.
     pub(crate) fn finish_if_ending(&mut self) {
         if self.state == State::Ending {
-            // It may be closed already.
+            // The stream may already be closed.
             let _ = self.send.finish();
             self.state = State::Over;
         }
@@ -109,7 +109,7 @@ impl DataStream {
 
     /// Closes both directions immediately, discarding unsent data.
     pub(crate) fn reset(&mut self) {
-        // They may be closed already.
+        // Either direction may already be closed.
         let _ = (self.send.reset(CLOSED), self.receive.stop(CLOSED));
         self.state = State::Over;
     }

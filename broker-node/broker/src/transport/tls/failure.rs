@@ -22,9 +22,9 @@ const fn cause(name: &'static str, remedy: &'static str) -> Cause {
 
 impl Cause {
     pub(crate) const NO_TLS: Cause =
-        cause("no TLS", "it speaks something else; MQTT without TLS needs a port of its own (tcp_listen)");
+        cause("no TLS", "the client did not use TLS; plain MQTT needs a separate port (tcp_listen)");
     pub(crate) const TOO_SLOW: Cause =
-        cause("too slow", "it stopped within the handshake; see handshake_timeout, or look for lost packets");
+        cause("too slow", "the handshake timed out; raise handshake_timeout, or check for packet loss");
 
     /// Classifies the error from a handshake over TCP.
     pub(crate) fn of(error: &io::Error) -> Cause {
@@ -57,10 +57,10 @@ impl Cause {
             Error::InvalidCertificate(reason) => certificate(reason),
             Error::AlertReceived(alert) => refused_by_client(*alert),
             Error::NoCertificatesPresented => {
-                cause("no certificate", "give the client one, or set client_certificate to optional")
+                cause("no certificate", "give the client a certificate, or set client_certificate to optional")
             }
             Error::NoApplicationProtocol => {
-                cause("no common ALPN protocol", "it must offer mqtt, for WebSocket http/1.1, or none")
+                cause("no common ALPN protocol", "the client must offer mqtt (http/1.1 for WebSocket), or omit ALPN")
             }
             _ => cause("malformed", ""),
         }
@@ -79,34 +79,34 @@ fn incompatible(reason: &PeerIncompatible) -> Cause {
         PeerIncompatible::Tls12NotOffered
         | PeerIncompatible::Tls12NotOfferedOrEnabled
         | PeerIncompatible::SignatureAlgorithmsExtensionRequired => {
-            cause("old TLS version", "it offers neither TLS 1.3 nor TLS 1.2 with SHA-256; update it")
+            cause("old TLS version", "update the client: it must support TLS 1.3, or TLS 1.2 with SHA-256")
         }
         PeerIncompatible::NoCipherSuitesInCommon => cause(
             "no common cipher suite",
-            "it needs ECDHE with AES-GCM or ChaCha20-Poly1305; one that takes only RSA certificates needs such a tls_certificate",
+            "the client must support ECDHE with AES-GCM or ChaCha20-Poly1305; if it only accepts RSA, set tls_certificate to an RSA certificate",
         ),
         PeerIncompatible::NoKxGroupsInCommon | PeerIncompatible::NamedGroupsExtensionRequired => {
-            cause("no common curve", "it needs ECDHE with X25519, P-256 or P-384")
+            cause("no common curve", "the client must support ECDHE with X25519, P-256 or P-384")
         }
         PeerIncompatible::NoSignatureSchemesInCommon => cause(
             "no common signature algorithm",
-            "it needs SHA-256 with ECDSA or RSA, as tls_certificate has it",
+            "the client must support SHA-256 with the key type of tls_certificate (ECDSA or RSA)",
         ),
         _ => cause("incompatible", ""),
     }
 }
 
 fn certificate(reason: &CertificateError) -> Cause {
-    const EXPLAIN: &str = "`revoqctl certificate explain` says why";
+    const EXPLAIN: &str = "run `revoqctl certificate explain` for the reason";
     match reason {
-        CertificateError::Expired => cause("certificate expired", "issue a new one"),
-        CertificateError::NotValidYet => cause("certificate not valid yet", "compare the clocks"),
+        CertificateError::Expired => cause("certificate expired", "issue a new certificate"),
+        CertificateError::NotValidYet => cause("certificate not valid yet", "check the clocks of the issuer and this node"),
         CertificateError::Revoked => cause("certificate denied", EXPLAIN),
         CertificateError::BadSignature => {
-            cause("wrong private key", "it is not the one of the client's certificate")
+            cause("wrong private key", "the client's private key does not match its certificate")
         }
-        CertificateError::BadEncoding => cause("certificate unreadable", "it is no X.509 certificate in DER"),
-        // See `signature`.
+        CertificateError::BadEncoding => cause("certificate unreadable", "the client must send a DER-encoded X.509 certificate"),
+        // The `signature` module reports an unusable key this way.
         CertificateError::Other(_) => cause(
             "certificate key not usable",
             "use P-256, P-384, P-521, Ed25519, or RSA of 2048 to 8192 bits",
@@ -124,7 +124,7 @@ fn refused_by_client(alert: AlertDescription) -> Cause {
         | AlertDescription::CertificateExpired
         | AlertDescription::CertificateUnknown => cause(
             "server certificate refused",
-            "give the client the authority that signed it, and connect by a name in it (tls_names)",
+            "make the client trust the issuing CA, and connect to a name in the certificate (tls_names)",
         ),
         _ => cause("refused by the client", ""),
     }

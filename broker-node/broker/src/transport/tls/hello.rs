@@ -45,7 +45,7 @@ pub(super) fn hide_name(bytes: &mut [u8]) -> bool {
     true
 }
 
-/// Restores a leading `ClientHello` to what the client sent. Other messages are unchanged.
+/// Restores the original bytes of a leading `ClientHello`. Other messages are unchanged.
 pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     let Some(at) = extension(messages, HIDDEN) else { return Cow::Borrowed(messages) };
     let mut messages = messages.to_vec();
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     fn counted(bytes: &[u8]) -> Vec<u8> {
-        [&u16::try_from(bytes.len()).expect("short").to_be_bytes()[..], bytes].concat()
+        [&u16::try_from(bytes.len()).expect("the length should fit").to_be_bytes()[..], bytes].concat()
     }
 
     /// A record with a `ClientHello` that has two extensions, the second with this name.
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_that_cannot_be_used_are_hidden_and_come_back() {
+    fn only_invalid_names_are_hidden_and_restored() {
         for (name, is_hidden) in [
             (&b"broker.local"[..], false),
             (b"192.0.2.1", false),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_short_or_damaged_is_left_alone() {
+    fn truncated_or_corrupt_input_is_handled_safely() {
         let sent = first_flight(b"[broker.local]");
         for end in 0..sent.len() {
             assert!(!is_whole(&sent[..end]) && !hide_name(&mut sent[..end].to_vec()), "{end}");
@@ -161,7 +161,7 @@ mod tests {
             }
         }
         let empty = [CHANGE_CIPHER_SPEC, 3, 3, 0, 0].repeat(SIZE_MAX / 5 + 1);
-        assert!(is_whole(&empty), "it is not waited for without end");
+        assert!(is_whole(&empty), "the wait for a ClientHello must be bounded");
         let second = [&[CHANGE_CIPHER_SPEC, 3, 3, 0, 1, 1][..], &sent].concat();
         assert!(hide_name(&mut second.clone()));
     }

@@ -57,7 +57,7 @@ impl Carries {
     /// section 3.2). A client that offers none is accepted.
     fn protocols(self) -> Vec<Vec<u8>> {
         match self {
-            // AWS IoT Core devices request the second one.
+            // AWS IoT Core devices request `x-amzn-mqtt-ca`.
             Carries::Mqtt => vec![b"mqtt".to_vec(), b"x-amzn-mqtt-ca".to_vec()],
             Carries::Http => vec![b"http/1.1".to_vec()],
         }
@@ -69,7 +69,7 @@ impl Carries {
 ///
 /// CPUs have instructions for SHA-256, and a handshake's key schedule (RFC 8446 section 7.1) takes on the
 /// order of a hundred hashes. Every implementation supports this cipher suite (section 9.1). A client that
-/// offers only others gets one of those.
+/// offers only other suites still gets one of them.
 fn device_provider() -> CryptoProvider {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     let is_first = |suite: &SupportedCipherSuite| {

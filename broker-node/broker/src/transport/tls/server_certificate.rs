@@ -94,7 +94,7 @@ pub(crate) fn new_request(names: &[String]) -> Result<(Vec<u8>, KeyPair), Error>
 pub(crate) fn from_issued(chain: Vec<Vec<u8>>, key: &KeyPair) -> Result<(CertifiedKey, Millis), Error> {
     let what = "the server certificate that the control plane issued";
     let wrong = |problem: String| Error::Certificate { what: what.to_owned(), problem };
-    let leaf = chain.first().ok_or_else(|| wrong("it is empty".to_owned()))?;
+    let leaf = chain.first().ok_or_else(|| wrong("the chain is empty".to_owned()))?;
     let parsed = x509::parse(leaf).map_err(|error| wrong(error.to_string()))?;
     let life = parsed.not_after.0.saturating_sub(parsed.not_before.0);
     let renew = Millis(parsed.not_before.0 + life / 3 * 2);

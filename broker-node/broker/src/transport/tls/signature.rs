@@ -1,6 +1,6 @@
 //! Verifies the handshake signature with the leaf's raw public key.
 //!
-//! `webpki` does not parse X.509 v1, and a certificate that is registered as is need not pass its checks.
+//! `webpki` does not parse X.509 v1, and a directly registered certificate need not pass its checks.
 //! Proof of possession only needs the certificate's key.
 
 use std::sync::Arc;

@@ -219,15 +219,15 @@ mod tests {
 
     async fn pair() -> (TlsSocket, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("a local address");
         let (client, server) = tokio::join!(TcpStream::connect(address), listener.accept());
-        (TlsSocket::new(server.expect("it is accepted").0), client.expect("it listens"))
+        (TlsSocket::new(server.expect("accept failed").0), client.expect("connect failed"))
     }
 
     /// Returns the result of one read.
     async fn arrived(peer: &mut TcpStream) -> Vec<u8> {
         let mut bytes = [0; 4096];
-        let count = peer.read(&mut bytes).await.expect("it is open");
+        let count = peer.read(&mut bytes).await.expect("read failed");
         bytes[..count].to_vec()
     }
 
@@ -235,68 +235,68 @@ mod tests {
         let (mut socket, mut peer) = pair().await;
         assert!(socket.is_silent());
         // A record of one byte.
-        peer.write_all(&[HANDSHAKE, 3, 1, 0, 1, 9, 7]).await.expect("it is open");
-        socket.greet().await.expect("it is a handshake");
+        peer.write_all(&[HANDSHAKE, 3, 1, 0, 1, 9, 7]).await.expect("write failed");
+        socket.greet().await.expect("a TLS record should be accepted");
         let mut read = [0; 7];
-        socket.read_exact(&mut read[..2]).await.expect("it has come");
-        socket.read_exact(&mut read[2..]).await.expect("it has come");
+        socket.read_exact(&mut read[..2]).await.expect("read failed");
+        socket.read_exact(&mut read[2..]).await.expect("read failed");
         assert_eq!(read, [HANDSHAKE, 3, 1, 0, 1, 9, 7]);
         assert!(!socket.is_silent() && !socket.is_foreign());
         (socket, peer)
     }
 
     #[tokio::test]
-    async fn a_ticket_goes_with_what_comes_next() {
+    async fn a_ticket_is_coalesced_with_the_next_write() {
         let (mut socket, mut peer) = in_handshake().await;
         let flight = [IoSlice::new(&[HANDSHAKE, 1]), IoSlice::new(&[APPLICATION_DATA, 2])];
-        assert_eq!(socket.write_vectored(&flight).await.expect("it is open"), 4);
+        assert_eq!(socket.write_vectored(&flight).await.expect("write failed"), 4);
         assert_eq!(arrived(&mut peer).await, [HANDSHAKE, 1, APPLICATION_DATA, 2]);
-        socket.write_all(&[APPLICATION_DATA, 3]).await.expect("it is open");
-        socket.flush().await.expect("it is open");
-        assert_eq!(peer.try_read(&mut [0; 9]).expect_err("it waits").kind(), io::ErrorKind::WouldBlock);
+        socket.write_all(&[APPLICATION_DATA, 3]).await.expect("write failed");
+        socket.flush().await.expect("write failed");
+        assert_eq!(peer.try_read(&mut [0; 9]).expect_err("the ticket should be held back").kind(), io::ErrorKind::WouldBlock);
         socket.open();
         let more = [IoSlice::new(&[APPLICATION_DATA]), IoSlice::new(&[4])];
-        assert_eq!(socket.write_vectored(&more).await.expect("it is open"), 2);
+        assert_eq!(socket.write_vectored(&more).await.expect("write failed"), 2);
         assert_eq!(arrived(&mut peer).await, [APPLICATION_DATA, 3, APPLICATION_DATA, 4]);
-        socket.write_all(&[5]).await.expect("it is open");
+        socket.write_all(&[5]).await.expect("write failed");
         assert_eq!(arrived(&mut peer).await, [5]);
     }
 
     #[tokio::test]
-    async fn what_is_held_leaves_with_a_flush_and_at_the_end() {
+    async fn held_bytes_are_sent_on_flush_and_shutdown() {
         let (mut socket, mut peer) = in_handshake().await;
-        socket.write_all(&[APPLICATION_DATA, 1]).await.expect("it is open");
+        socket.write_all(&[APPLICATION_DATA, 1]).await.expect("write failed");
         socket.open();
-        socket.flush().await.expect("it is open");
+        socket.flush().await.expect("write failed");
         assert_eq!(arrived(&mut peer).await, [APPLICATION_DATA, 1]);
         let (mut failed, mut peer) = in_handshake().await;
-        failed.write_all(&[APPLICATION_DATA, 2]).await.expect("it is open");
-        failed.shutdown().await.expect("it is open");
+        failed.write_all(&[APPLICATION_DATA, 2]).await.expect("write failed");
+        failed.shutdown().await.expect("write failed");
         assert_eq!(arrived(&mut peer).await, [APPLICATION_DATA, 2]);
         assert!(arrived(&mut peer).await.is_empty());
     }
 
     #[tokio::test]
-    async fn what_is_held_is_written_whole_to_a_peer_that_does_not_read() {
+    async fn held_bytes_are_written_completely_to_a_slow_peer() {
         let (mut socket, mut peer) = in_handshake().await;
         let large = [&[APPLICATION_DATA][..], &vec![7; 8 * 1024 * 1024]].concat();
-        socket.write_all(&large).await.expect("it waits");
+        socket.write_all(&large).await.expect("the write should be buffered");
         socket.open();
         let write = async {
-            socket.write_all(&[8; 1000]).await.expect("it is open");
-            socket.shutdown().await.expect("it is open");
+            socket.write_all(&[8; 1000]).await.expect("write failed");
+            socket.shutdown().await.expect("write failed");
         };
         let mut all = Vec::new();
         let (read, ()) = tokio::join!(peer.read_to_end(&mut all), write);
-        assert_eq!(read.expect("it is open"), large.len() + 1000);
+        assert_eq!(read.expect("read failed"), large.len() + 1000);
         assert!(all.starts_with(&large) && all.ends_with(&[8; 1000]));
     }
 
     #[tokio::test]
-    async fn what_is_no_handshake_is_refused() {
+    async fn non_tls_input_is_rejected() {
         let (mut socket, mut peer) = pair().await;
-        peer.write_all(b"GET / HTTP/1.1").await.expect("it is open");
-        let error = socket.greet().await.expect_err("it is no TLS");
+        peer.write_all(b"GET / HTTP/1.1").await.expect("write failed");
+        let error = socket.greet().await.expect_err("HTTP should be rejected");
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
         assert!(socket.is_foreign());
     }

@@ -27,7 +27,7 @@ pub(crate) struct Source {
 
 enum Origin {
     Files(Files),
-    /// The control plane issues one for these names.
+    /// The control plane issues a certificate for these names.
     Issued(Vec<String>),
 }
 
@@ -83,7 +83,7 @@ async fn keep_issued(channel: &ControlChannel, names: &[String], current: &Serve
                 pause = PAUSE_MIN;
             }
             Err(reason) => {
-                tracing::warn!(reason, "no server certificate from the control plane");
+                tracing::warn!(reason, "cannot obtain a server certificate from the control plane");
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }

@@ -107,7 +107,7 @@ impl ProducesTickets for Tickets {
 impl fmt::Debug for Tickets {
     // The keys stay out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Tickets({} keys)", self.keys.load().len())
+        write!(f, "SessionTicketKeys({} keys)", self.keys.load().len())
     }
 }
 
@@ -123,22 +123,22 @@ mod tests {
     }
 
     #[test]
-    fn another_node_with_the_same_keys_opens_it() {
-        let ticket = with(&[(1, 7)]).encrypt(b"state").expect("there is a key");
+    fn another_node_with_the_same_keys_decrypts_a_ticket() {
+        let ticket = with(&[(1, 7)]).encrypt(b"state").expect("a ticket key is set");
         assert_eq!(with(&[(1, 7)]).decrypt(&ticket).as_deref(), Some(&b"state"[..]));
-        assert_ne!(with(&[(1, 7)]).encrypt(b"state"), Some(ticket), "a nonce came twice");
+        assert_ne!(with(&[(1, 7)]).encrypt(b"state"), Some(ticket), "a nonce was reused");
     }
 
     #[test]
     fn older_keys_only_decrypt() {
-        let old = with(&[(1, 7)]).encrypt(b"state").expect("there is a key");
+        let old = with(&[(1, 7)]).encrypt(b"state").expect("a ticket key is set");
         let rotated = with(&[(2, 8), (1, 7)]);
         assert_eq!(rotated.decrypt(&old).as_deref(), Some(&b"state"[..]));
-        assert_eq!(rotated.encrypt(b"x").expect("there is a key")[..16], [2; 16]);
+        assert_eq!(rotated.encrypt(b"x").expect("a ticket key is set")[..16], [2; 16]);
     }
 
     #[test]
-    fn clients_are_told_for_how_long_a_ticket_is_good_at_least() {
+    fn the_advertised_lifetime_is_two_rotation_periods() {
         const HOUR: u64 = 3600;
         let tickets = Tickets::default();
         assert_eq!(u64::from(tickets.lifetime()), 12 * HOUR);
@@ -149,8 +149,8 @@ mod tests {
     }
 
     #[test]
-    fn wrong_keys_and_damage_are_refused() {
-        let ticket = with(&[(1, 7)]).encrypt(b"state").expect("there is a key");
+    fn wrong_keys_and_corrupt_tickets_are_rejected() {
+        let ticket = with(&[(1, 7)]).encrypt(b"state").expect("a ticket key is set");
         assert_eq!(with(&[(1, 8)]).decrypt(&ticket), None);
         assert_eq!(with(&[(2, 7)]).decrypt(&ticket), None);
         for at in 0..ticket.len() {

@@ -22,7 +22,7 @@ use crate::cache::Cache;
 pub(crate) enum Identity {
     /// One of our authorities issued the leaf, which names the device.
     Vouched(Principal),
-    /// None of our authorities issued the leaf, but it may be registered as is.
+    /// None of our authorities issued the leaf, but it may be registered directly.
     Unknown {
         /// The fingerprint of the whole leaf.
         fingerprint: Fingerprint,
@@ -66,8 +66,8 @@ struct Anchors {
     vouchers: Vec<Voucher>,
 }
 
-/// The details of an authority that its leaves need. Every certificate that it issued was registered at
-/// signing.
+/// The details of a signing authority that are needed to identify its leaves. Every certificate that it
+/// issued was registered at signing.
 #[derive(Clone, PartialEq, Eq)]
 struct Voucher {
     tenant: TenantName,
@@ -90,7 +90,7 @@ impl Trust {
     }
 
     /// Adopts the view's authorities if they have changed, regardless of their states. An authority that is
-    /// not a usable trust anchor vouches for no leaf.
+    /// not a usable trust anchor is skipped.
     pub(crate) fn update(&self, view: &View) {
         if !self.external.load().are_those_of(view.authorities()) {
             self.external.store(Arc::new(ExternalAuthorities::among(view.authorities().cloned())));
@@ -105,7 +105,7 @@ impl Trust {
         for authority in signing() {
             let der = CertificateDer::from(authority.der.as_slice());
             let Ok(anchor) = webpki::anchor_from_trusted_cert(&der) else {
-                tracing::warn!(tenant = %authority.tenant, authority = %authority.name, "not usable as a trust anchor");
+                tracing::warn!(tenant = %authority.tenant, authority = %authority.name, "authority is not usable as a trust anchor");
                 continue;
             };
             anchors.anchors.push(anchor.to_owned());
@@ -176,7 +176,7 @@ impl Trust {
         Ok(leaf)
     }
 
-    /// Returns the authority that signed a leaf. Any `webpki` error just means that none vouches for it.
+    /// Returns the authority that signed a leaf. Any `webpki` error means that none of ours did.
     fn voucher(&self, anchors: &Anchors, leaf: &CertificateDer<'_>, valid_at: Millis) -> Option<Voucher> {
         let end_entity = EndEntityCert::try_from(leaf).ok()?;
         let path = end_entity.verify_for_usage(
@@ -213,6 +213,6 @@ impl From<&AuthorityView> for Voucher {
 
 impl std::fmt::Debug for Trust {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Trust({} authorities)", self.anchors.load().vouchers.len())
+        write!(f, "ClientTrustStore({} authorities)", self.anchors.load().vouchers.len())
     }
 }

@@ -8,20 +8,20 @@ use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
 /// The maximum header size of a client frame (RFC 6455 section 5.2).
 const HEADER_MAX: usize = 14;
-/// RFC 6455 section 5.5.
+/// The maximum payload size of a control frame (RFC 6455 section 5.5).
 const CONTROL_PAYLOAD_MAX: u64 = 125;
 
 /// A protocol violation by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Fault {
-    #[error("a WebSocket frame against RFC 6455")]
+    #[error("WebSocket frame violates RFC 6455")]
     Protocol,
-    /// MQTT-6.0.0-1.
-    #[error("a WebSocket text frame: MQTT is carried in binary frames only")]
+    /// A text frame, which MQTT-6.0.0-1 forbids.
+    #[error("received a WebSocket text frame, but MQTT requires binary frames")]
     Text,
-    #[error("a WebSocket close frame whose reason is not UTF-8")]
+    #[error("the reason in a WebSocket close frame is not valid UTF-8")]
     NotUtf8,
-    #[error("a WebSocket message above the limit")]
+    #[error("WebSocket message exceeds the size limit")]
     TooLarge,
 }
 
@@ -222,7 +222,7 @@ impl DataFrame {
         let mut frame = DataFrame { left: payload, ..DataFrame::default() };
         let mut cursor = Cursor::new(&mut frame.head[..]);
         header.format(payload as u64, &mut cursor).expect("a header without a mask has at most 10 bytes");
-        frame.to = u8::try_from(cursor.position()).expect("at most 10");
+        frame.to = u8::try_from(cursor.position()).expect("a header has at most 10 bytes");
         frame
     }
 
@@ -240,7 +240,7 @@ impl DataFrame {
     pub(super) fn advance(&mut self, count: usize) -> (usize, usize) {
         let of_head = self.head().len().min(count);
         let of_payload = self.left.min(count - of_head);
-        self.from += u8::try_from(of_head).expect("at most 10");
+        self.from += u8::try_from(of_head).expect("a header has at most 10 bytes");
         self.left -= of_payload;
         (of_head, of_payload)
     }
@@ -264,7 +264,7 @@ pub(super) mod control {
     fn frame(control: Control, payload: &[u8]) -> Bytes {
         let header = FrameHeader { opcode: OpCode::Control(control), ..FrameHeader::default() };
         let mut frame = Vec::with_capacity(2 + payload.len());
-        header.format(payload.len() as u64, &mut frame).expect("memory takes it");
+        header.format(payload.len() as u64, &mut frame).expect("writing to memory cannot fail");
         frame.extend_from_slice(payload);
         frame.into()
     }

@@ -21,8 +21,8 @@ use tungstenite::protocol::frame::coding::CloseCode;
 use frames::{DataFrame, Reader, control};
 pub(crate) use upgrade::{NoWebSocket, Terms, upgrade};
 
-/// How many bytes a frame or message may exceed the maximum packet size by, since several packets may share a
-/// message.
+/// The number of bytes by which a frame or message may exceed the maximum packet size, since several packets
+/// may share a message.
 const BEYOND_PACKET: u64 = 64 * 1024;
 /// The maximum number of frames per write. Stack space for all of them is set up even for a single frame.
 const FRAMES_MAX: usize = 32;
@@ -104,8 +104,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             }
             if let Some(ping) = self.reader.take_ping() {
                 self.pong = Some(ping);
-                // If the pong has to wait, `owes` reports it. A write error recurs on flush, after the input
-                // has been handled.
+                // If the pong cannot be written yet, `has_pending_control` reports it. A write error recurs
+                // on flush, after the input has been handled.
                 let _ = self.poll_controls(cx);
             }
             if payload > 0 {
@@ -115,7 +115,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     }
 
     /// Writes one frame per packet, and returns the number of payload bytes written. While
-    /// [`WebSocket::is_midway`] is true, the next call must pass the remaining bytes.
+    /// [`WebSocket::is_mid_frame`] is true, the next call must pass the remaining bytes.
     pub(crate) fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             let mut frames = [DataFrame::default(); FRAMES_MAX];

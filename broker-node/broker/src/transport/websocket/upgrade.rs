@@ -66,7 +66,7 @@ pub(crate) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
     let bytes = match &answer {
         Ok(response) => response,
         Err(answer) => {
-            tracing::debug!(status = %answer.status, why = answer.text, "no WebSocket");
+            tracing::debug!(status = %answer.status, why = answer.text, "WebSocket upgrade rejected");
             &answer.to_bytes()
         }
     };
@@ -96,16 +96,16 @@ async fn read<S: AsyncRead + Unpin>(io: &mut S) -> Result<Result<Request, Answer
         }
         let end = text[looked_at..].windows(END.len()).position(|window| window == END);
         if end.is_some_and(|end| looked_at + end + END.len() < text.len()) {
-            return Ok(Err(Answer::new(StatusCode::BAD_REQUEST, "nothing may follow the request\n")));
+            return Ok(Err(Answer::new(StatusCode::BAD_REQUEST, "unexpected data after the request\n")));
         }
     }
     Ok(match Request::try_parse(&text) {
         Ok(Some((_, request))) => Ok(request),
         Err(tungstenite::Error::Protocol(ProtocolError::WrongHttpMethod)) => Err(Answer {
             header: "Allow: GET\r\n",
-            ..Answer::new(StatusCode::METHOD_NOT_ALLOWED, "GET is expected\n")
+            ..Answer::new(StatusCode::METHOD_NOT_ALLOWED, "the method must be GET\n")
         }),
-        Ok(None) | Err(_) => Err(Answer::new(StatusCode::BAD_REQUEST, "this is no HTTP/1.1 request\n")),
+        Ok(None) | Err(_) => Err(Answer::new(StatusCode::BAD_REQUEST, "not a valid HTTP/1.1 request\n")),
     })
 }
 
@@ -113,19 +113,19 @@ impl Terms {
     /// Validates a request, and returns the upgrade response or an error response.
     fn judge(&self, request: &Request) -> Result<Vec<u8>, Answer> {
         if request.uri().path() != self.path {
-            return Err(Answer::new(StatusCode::NOT_FOUND, "MQTT is served at another path\n"));
+            return Err(Answer::new(StatusCode::NOT_FOUND, "MQTT is not served at this path\n"));
         }
         if !request.headers().get_all(header::ORIGIN).iter().all(|origin| self.admits(origin)) {
-            return Err(Answer::new(StatusCode::FORBIDDEN, "this Origin is not let in\n"));
+            return Err(Answer::new(StatusCode::FORBIDDEN, "this Origin is not allowed\n"));
         }
         let mut response = create_response(request).map_err(|error| match error {
             tungstenite::Error::Protocol(ProtocolError::InvalidSecWebSocketKey) => {
-                Answer::new(StatusCode::BAD_REQUEST, "Sec-WebSocket-Key is not the base64 of 16 bytes\n")
+                Answer::new(StatusCode::BAD_REQUEST, "Sec-WebSocket-Key must be 16 bytes in base64\n")
             }
             // RFC 6455 section 4.4.
             _ => Answer {
                 header: "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n",
-                ..Answer::new(StatusCode::UPGRADE_REQUIRED, "a WebSocket of version 13 is expected\n")
+                ..Answer::new(StatusCode::UPGRADE_REQUIRED, "expected an upgrade to WebSocket version 13\n")
             },
         })?;
         let subprotocol = subprotocol(request).ok_or_else(|| {
@@ -134,7 +134,7 @@ impl Terms {
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(subprotocol));
         let mut bytes = Vec::new();
         write_response(&mut bytes, &response).map_err(|_| {
-            Answer::new(StatusCode::INTERNAL_SERVER_ERROR, "the answer could not be written\n")
+            Answer::new(StatusCode::INTERNAL_SERVER_ERROR, "cannot encode the response\n")
         })?;
         Ok(bytes)
     }

@@ -29,7 +29,7 @@ pub(super) fn open(key: &EncryptedKey, passphrase: Option<&Passphrase>) -> Resul
     let place = &key.place;
     let Some(passphrase) = passphrase else {
         return Err(format!(
-            "{place} {PASSPHRASE_MISSING}, or take it off with `openssl pkey -in FILE -out PLAIN`"
+            "{place} {PASSPHRASE_MISSING}, or decrypt the key with `openssl pkey -in FILE -out PLAIN`"
         ));
     };
     let (opened, label) = match &key.encryption {
@@ -42,7 +42,7 @@ pub(super) fn open(key: &EncryptedKey, passphrase: Option<&Passphrase>) -> Resul
         Ok(opened) => Ok(Block { label: label.to_owned(), der: opened.as_bytes().to_vec() }),
         Err(Failure::Passphrase) => Err(format!("{place} {PASSPHRASE_WRONG}")),
         Err(Failure::Form(problem)) => Err(format!(
-            "{place} is encrypted in a way that is not supported ({problem}): `openssl pkcs8 -topk8 -in FILE -out NEW` encrypts it anew"
+            "{place} uses unsupported encryption ({problem}): re-encrypt it with `openssl pkcs8 -topk8 -in FILE -out NEW`"
         )),
     }
 }
@@ -85,7 +85,7 @@ fn decrypt<C: BlockCipherDecrypt + KeyInit>(
 ) -> Result<SecretDocument, Failure> {
     let key = derive(passphrase, iv, C::key_size());
     let cipher = Decryptor::<C>::new_from_slices(&key, iv)
-        .map_err(|_| Failure::Form("length of the initialization vector".to_owned()))?;
+        .map_err(|_| Failure::Form("invalid initialization vector length".to_owned()))?;
     let opened = cipher.decrypt_padded_vec::<Pkcs7>(content).map_err(|_| Failure::Passphrase)?;
     SecretDocument::try_from(opened).map_err(|_| Failure::Passphrase)
 }

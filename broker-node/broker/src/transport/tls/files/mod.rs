@@ -21,7 +21,7 @@ use crate::error::Error;
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 const PASSPHRASE_MISSING: &str =
-    "is encrypted, and its passphrase is missing: give it with tls_passphrase_file or tls_passphrase";
+    "is encrypted, and its passphrase is missing: set tls_passphrase_file or tls_passphrase";
 const PASSPHRASE_WRONG: &str =
     "is encrypted, and the passphrase is wrong: correct tls_passphrase_file or tls_passphrase";
 

@@ -17,11 +17,11 @@ use crate::error::Error;
 const KEYSTORES: [([u8; 4], &str); 2] = [
     (
         [0xfe, 0xed, 0xfe, 0xed],
-        "this is a Java keystore (JKS): `keytool -importkeystore -srckeystore FILE -destkeystore NEW.p12 -deststoretype PKCS12` makes PKCS#12 of it, which can be used here",
+        "this is a Java keystore (JKS): convert it to PKCS#12 with `keytool -importkeystore -srckeystore FILE -destkeystore NEW.p12 -deststoretype PKCS12`",
     ),
     (
         [0xce, 0xce, 0xce, 0xce],
-        "this is a Java keystore (JCEKS): `keytool -importkeystore -srckeystore FILE -srcstoretype JCEKS -destkeystore NEW.p12 -deststoretype PKCS12` makes PKCS#12 of it, which can be used here",
+        "this is a Java keystore (JCEKS): convert it to PKCS#12 with `keytool -importkeystore -srckeystore FILE -srcstoretype JCEKS -destkeystore NEW.p12 -deststoretype PKCS12`",
     ),
 ];
 
@@ -87,14 +87,14 @@ impl Content {
         };
         let text = Zeroizing::new(pem::encode(&key.label, &key.der));
         Ok(PrivateKeyDer::from_pem_slice(text.as_bytes())
-            .expect("a block that is written anew, with the label of a key"))
+            .expect("a freshly encoded PEM block with a key label should parse"))
     }
 
     /// Returns the key from a certificate file that has no separate key file.
     fn own_key(&self, passphrase: Option<&Passphrase>) -> Result<PrivateKeyDer<'static>, Error> {
         self.key(passphrase).map_err(|error| match error {
             Error::Proto(error) => Error::Incomplete(format!(
-                "tls_certificate and tls_key go together, one key for each certificate, unless the certificate's file holds its key too: {error}"
+                "each tls_certificate needs a tls_key, unless the certificate file also contains the key: {error}"
             )),
             error => error,
         })

@@ -23,7 +23,7 @@ pub(super) fn open(content: &[u8], passphrase: Option<&Passphrase>) -> Result<Ar
     Archive::from_pkcs12(content, passphrase.map_or("", Passphrase::text)).map_err(|error| {
         if !is_passphrase(&error) && !is_garbled(content, &error) {
             return format!(
-                "this PKCS#12 file cannot be read ({error}): `openssl pkcs12 -in FILE -out NEW.pem` makes PEM of it, which can be used here"
+                "this PKCS#12 file cannot be read ({error}): convert it to PEM with `openssl pkcs12 -in FILE -out NEW.pem`"
             );
         }
         let problem = if passphrase.is_some() { PASSPHRASE_WRONG } else { PASSPHRASE_MISSING };
@@ -40,9 +40,9 @@ fn is_passphrase(error: &Error) -> bool {
     }
 }
 
-/// Whether `error` comes from parsing what a wrong passphrase decrypted. In an archive without a MAC, one
-/// wrong passphrase in 256 yields valid padding. Other passphrases then fail at the padding, whereas a damaged
-/// or unsupported archive fails in the same way with all of them.
+/// Returns whether `error` comes from parsing data decrypted with a wrong passphrase. In an archive without a
+/// MAC, one wrong passphrase in 256 yields valid padding. Other passphrases then fail at the padding, whereas
+/// a damaged or unsupported archive fails in the same way with every passphrase.
 fn is_garbled(content: &[u8], error: &Error) -> bool {
     let fails_at_padding = |probe: u8| {
         let opened = Archive::from_pkcs12(content, &format!("probe {probe}"));
@@ -57,7 +57,7 @@ pub(super) fn key(archive: &Archive) -> Result<PrivateKeyDer<'static>, String> {
         [bag] => Ok(PrivatePkcs8KeyDer::from(bag.key.as_der().to_vec()).into()),
         [] => Err("this PKCS#12 file holds no private key: export the certificate with its key".to_owned()),
         keys => Err(format!(
-            "this PKCS#12 file holds {} private keys: `keytool -importkeystore -srckeystore FILE -srcalias NAME -destkeystore NEW.p12 -deststoretype PKCS12` takes one out",
+            "this PKCS#12 file holds {} private keys: extract one with `keytool -importkeystore -srckeystore FILE -srcalias NAME -destkeystore NEW.p12 -deststoretype PKCS12`",
             keys.len()
         )),
     }

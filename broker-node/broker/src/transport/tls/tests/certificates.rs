@@ -45,7 +45,7 @@ impl Authority {
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = key();
-        let der = parameters.self_signed(&key).expect("it is signed").der().to_vec();
+        let der = parameters.self_signed(&key).expect("signing failed").der().to_vec();
         Authority { der, issuer: Issuer::new(parameters, key) }
     }
 
@@ -56,7 +56,7 @@ impl Authority {
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.not_after = rcgen::date_time_ymd(year, 1, 1);
         let key = key();
-        let der = parameters.signed_by(&key, &self.issuer).expect("it is signed").der().to_vec();
+        let der = parameters.signed_by(&key, &self.issuer).expect("signing failed").der().to_vec();
         Authority { der, issuer: Issuer::new(parameters, key) }
     }
 
@@ -88,7 +88,7 @@ impl Authority {
     fn sign(&self, mut parameters: CertificateParams, uri: &str) -> Leaf {
         parameters.subject_alt_names = vec![SanType::URI(uri.try_into().expect("ASCII"))];
         let key = key();
-        let der = parameters.signed_by(&key, &self.issuer).expect("it is signed").der().to_vec();
+        let der = parameters.signed_by(&key, &self.issuer).expect("signing failed").der().to_vec();
         Leaf { der, key: key.serialize_der() }
     }
 
@@ -114,7 +114,7 @@ pub(crate) fn self_signed_ca() -> Leaf {
     let mut parameters = CertificateParams::default();
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = key();
-    Leaf { der: parameters.self_signed(&key).expect("it is signed").der().to_vec(), key: key.serialize_der() }
+    Leaf { der: parameters.self_signed(&key).expect("signing failed").der().to_vec(), key: key.serialize_der() }
 }
 
 /// An X.509 v1 certificate, as from `openssl x509 -req` without extensions. No builder generates these any
@@ -133,14 +133,14 @@ pub(crate) fn version_1_from(not_before: &[u8]) -> Leaf {
     let validity = tlv(0x30, &[&tlv(0x17, &[not_before]), &tlv(0x17, &[b"491231235959Z"])]);
     let spki = rcgen::PublicKeyData::subject_public_key_info(&key);
     let to_be_signed = tlv(0x30, &[&tlv(0x02, &[&[7]]), &algorithm, &name, &validity, &name, &spki]);
-    let signature = key.sign(&to_be_signed).expect("it is signed");
+    let signature = key.sign(&to_be_signed).expect("signing failed");
     let der = tlv(0x30, &[&to_be_signed, &algorithm, &tlv(0x03, &[&[0], &signature])]);
     Leaf { der, key: key.serialize_der() }
 }
 
 fn tlv(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
-    let length = u16::try_from(body.len()).expect("short").to_be_bytes();
+    let length = u16::try_from(body.len()).expect("the length should fit").to_be_bytes();
     let head = match length {
         [0, short @ 0..0x80] => vec![tag, short],
         [0, short] => vec![tag, 0x81, short],

@@ -26,11 +26,11 @@ struct Served {
 /// Serves one client, which is given these arguments.
 async fn serve(side: &Side, arguments: &[&str]) -> Served {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("a local address");
     let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
     let client = tokio::task::spawn_blocking(move || openssl(address, &arguments));
     let handshake = accept(&listener, &side.setup.acceptor(Carries::Mqtt).expect("a configuration")).await;
-    Served { handshake, output: client.await.expect("it did not panic") }
+    Served { handshake, output: client.await.expect("the client task panicked") }
 }
 
 async fn accept(
@@ -52,7 +52,7 @@ async fn accept(
     stream.shutdown().await?;
     let connection = stream.get_ref().1;
     let leaf = connection.peer_certificates().and_then(|chain| chain.first().cloned());
-    Ok((connection.handshake_kind().expect("it is over"), leaf.map(CertificateDer::into_owned)))
+    Ok((connection.handshake_kind().expect("the handshake should be complete"), leaf.map(CertificateDer::into_owned)))
 }
 
 fn openssl(address: SocketAddr, arguments: &[String]) -> String {
@@ -61,23 +61,23 @@ fn openssl(address: SocketAddr, arguments: &[String]) -> String {
         .args(arguments)
         .stdin(Stdio::null())
         .output()
-        .expect("openssl is installed, as tests/run sees to");
+        .expect("openssl should be installed (see tests/run)");
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
 /// Writes a leaf's certificate and key, and returns the arguments that present them.
 fn shown(folder: &Path, leaf: &Leaf) -> Vec<String> {
     let [certificate, key] = ["certificate", "key"].map(|name| folder.join(name).display().to_string());
-    std::fs::write(&certificate, &leaf.der).expect("it is written");
-    std::fs::write(&key, leaf.key().secret_der()).expect("it is written");
+    std::fs::write(&certificate, &leaf.der).expect("write failed");
+    std::fs::write(&key, leaf.key().secret_der()).expect("write failed");
     ["-cert", &certificate, "-certform", "DER", "-key", &key, "-keyform", "DER"].map(str::to_owned).into()
 }
 
 #[tokio::test]
-async fn server_names_that_cannot_be_used_are_ignored() {
+async fn invalid_server_names_are_ignored() {
     let side = Side::new(view([setting("client_certificate", "optional")]));
     side.tickets.set([(&[1; 16][..], &[1; 32][..])].into_iter());
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let ticket = folder.path().join("ticket").display().to_string();
     for (leaf, version) in [(self_signed_ca(), "-tls1_2"), (version_1(), "-tls1_2"), (version_1(), "-tls1_3")]
     {
@@ -104,10 +104,10 @@ async fn server_names_that_cannot_be_used_are_ignored() {
 }
 
 #[tokio::test]
-async fn each_failure_has_its_cause() {
+async fn handshake_failures_are_classified_by_cause() {
     let required = Side::new(view([setting("client_certificate", "required")]));
     let off = Side::new(view([setting("client_certificate", "off")]));
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let [certificate, key] =
         ["short.pem", "short.key"].map(|name| folder.path().join(name).display().to_string());
     let made = Command::new("openssl")
@@ -130,7 +130,7 @@ async fn each_failure_has_its_cause() {
         (&required, &["-tls1_3"], "no certificate"),
         (&required, &short_key, "certificate key not usable"),
     ] {
-        let failed = serve(side, arguments).await.handshake.expect_err("it is refused");
+        let failed = serve(side, arguments).await.handshake.expect_err("the handshake should fail");
         assert_eq!(Cause::of(&failed).name, cause, "{arguments:?}: {failed}");
     }
 }

@@ -27,19 +27,19 @@ fn files(certificates: &[PathBuf], keys: &[PathBuf], passphrase: Option<Passphra
         tls_passphrase: passphrase,
         ..Config::default()
     };
-    Files::new(&config).expect("it names some")
+    Files::new(&config).expect("certificate files should be configured")
 }
 
 fn passphrase(text: &str) -> Option<Passphrase> {
-    Some(Passphrase::new(text).expect("it is not empty"))
+    Some(Passphrase::new(text).expect("a non-empty passphrase"))
 }
 
 /// Writes the certificate and key files with this number, and returns the leaf.
 fn write(folder: &Path, number: usize, name: &str) -> CertificateDer<'static> {
     let (certificate, key) = made(&[name]);
     let [leaf, secret] = pair(folder, number);
-    std::fs::write(leaf, certificate.pem()).expect("it is written");
-    std::fs::write(secret, key.serialize_pem()).expect("it is written");
+    std::fs::write(leaf, certificate.pem()).expect("write failed");
+    std::fs::write(secret, key.serialize_pem()).expect("write failed");
     certificate.der().clone()
 }
 
@@ -51,12 +51,12 @@ fn pair(folder: &Path, number: usize) -> [PathBuf; 2] {
 async fn until_shown(side: &Side, name: &str, leaf: &CertificateDer<'_>) {
     let start = Instant::now();
     while shown(side, Some(name)) != *leaf {
-        assert!(start.elapsed() < Duration::from_secs(20), "it is not read again");
+        assert!(start.elapsed() < Duration::from_secs(20), "the certificate was not reloaded");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Runs a program in a directory, with the passphrase in its environment. Returns `false` if it is not
+/// Runs a command in a directory, with the passphrase in its environment. Returns `false` if it is not
 /// installed.
 fn run(folder: &Path, program: &str, arguments: &str) -> bool {
     let mut command = Command::new(program);
@@ -75,7 +75,7 @@ fn openssl(folder: &Path, arguments: &str) {
 
 /// Returns a directory with `leaf.pem`, `key.pem` and `issuers.pem` (root first), and the chain (leaf first).
 fn chain() -> (tempfile::TempDir, Vec<CertificateDer<'static>>) {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let root = Authority::new("root");
     let issuer = root.below("issuer", 4000);
     let leaf = issuer.issue("urn:server");
@@ -84,21 +84,21 @@ fn chain() -> (tempfile::TempDir, Vec<CertificateDer<'static>>) {
         ("key.pem", pem::encode(pem::PRIVATE_KEY, leaf.key().secret_der())),
         ("issuers.pem", pem::encode_certificates(&[&root.der, &issuer.der])),
     ] {
-        std::fs::write(folder.path().join(name), text).expect("it is written");
+        std::fs::write(folder.path().join(name), text).expect("write failed");
     }
     (folder, [leaf.der, issuer.der, root.der].map(CertificateDer::from).to_vec())
 }
 
 #[tokio::test]
-async fn each_pair_of_files_is_read_again_when_it_changes() {
+async fn certificate_files_are_reloaded_when_they_change() {
     let side = side();
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let first = write(folder.path(), 0, "one.example");
     write(folder.path(), 1, "two.example");
     let [certificates, keys] =
         [0, 1].map(|kind| [0, 1].map(|number| pair(folder.path(), number)[kind].clone()));
     let mut both = files(&certificates, &keys, None);
-    both.load(&side.certificate).expect("they fit");
+    both.load(&side.certificate).expect("the key should match");
     assert_eq!(shown(&side, Some("one.example")), first);
     // A change made before the node has joined is picked up too.
     let renewed = write(folder.path(), 1, "two.example");
@@ -106,21 +106,21 @@ async fn each_pair_of_files_is_read_again_when_it_changes() {
     until_shown(&side, "two.example", &renewed).await;
     keeper.abort();
     // With one mismatched key, nothing is replaced, not even the valid pair.
-    std::fs::copy(&keys[0], &keys[1]).expect("it is copied");
+    std::fs::copy(&keys[0], &keys[1]).expect("copy failed");
     write(folder.path(), 0, "one.example");
     let mut both = files(&certificates, &keys, None);
-    let error = both.load(&side.certificate).expect_err("they do not fit").to_string();
+    let error = both.load(&side.certificate).expect_err("the key should not match").to_string();
     assert!(error.contains("certificate-1.pem"), "{error}");
     assert_eq!(shown(&side, Some("one.example")), first);
 }
 
 #[test]
-fn files_are_the_same_in_each_form_in_which_they_are_saved() {
+fn pem_files_load_in_any_encoding_and_line_ending() {
     let side = side();
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let leaf = write(folder.path(), 0, "one.example");
     let [certificate, key] = pair(folder.path(), 0);
-    let texts = [&certificate, &key].map(|path| std::fs::read_to_string(path).expect("it is written"));
+    let texts = [&certificate, &key].map(|path| std::fs::read_to_string(path).expect("read failed"));
     let forms: [fn(&str) -> Vec<u8>; 4] = [
         |text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into_bytes(),
         |text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
@@ -130,10 +130,10 @@ fn files_are_the_same_in_each_form_in_which_they_are_saved() {
     let mut files = files(from_ref(&certificate), from_ref(&key), None);
     for form in forms {
         for (path, text) in [&certificate, &key].into_iter().zip(&texts) {
-            std::fs::write(path, form(text)).expect("it is written");
+            std::fs::write(path, form(text)).expect("write failed");
         }
         side.certificate.set(certified(&["other.example"]), Vec::new());
-        files.load(&side.certificate).expect("they fit");
+        files.load(&side.certificate).expect("the key should match");
         assert_eq!(shown(&side, Some("one.example")), leaf);
     }
 }
@@ -172,11 +172,11 @@ fn pkcs12_holds_chain_and_key() {
     let import = "-importkeystore -srckeystore server.p12 -srcstorepass:env PASSPHRASE -destkeystore java.p12 \
                   -deststoretype PKCS12 -deststorepass:env PASSPHRASE";
     if run(folder.path(), "keytool", import) {
-        std::fs::rename(folder.path().join("java.p12"), &file).expect("it is made");
+        std::fs::rename(folder.path().join("java.p12"), &file).expect("the output file should exist");
         read("keytool");
     }
     openssl(folder.path(), "pkcs12 -export -in leaf.pem -inkey key.pem -out server.p12 -passout pass:");
-    files(&[file], &[], None).load(&side.certificate).expect("an empty passphrase need not be given");
+    files(&[file], &[], None).load(&side.certificate).expect("an empty passphrase should be the default");
 }
 
 /// OpenSSL commands that encrypt a key with a passphrase.
@@ -193,7 +193,7 @@ const ENCRYPTED: [&str; 9] = [
 ];
 
 #[test]
-fn keys_with_a_passphrase_are_opened() {
+fn encrypted_keys_are_decrypted() {
     let (side, (folder, chain)) = (side(), chain());
     let [leaf, key] = ["leaf.pem", "server.key"].map(|name| folder.path().join(name));
     for how in ENCRYPTED {
@@ -203,13 +203,13 @@ fn keys_with_a_passphrase_are_opened() {
         side.certificate.set(certified(&["other.example"]), Vec::new());
         read(passphrase(PASSPHRASE)).unwrap_or_else(|error| panic!("{how}: {error}"));
         assert_eq!(shown_chain(&side, None), chain[..1], "{how}");
-        let missing = read(None).expect_err("it is encrypted").to_string();
+        let missing = read(None).expect_err("the key should need a passphrase").to_string();
         for part in ["server.key: line 1: ", "passphrase is missing", "tls_passphrase_file", "openssl pkey"] {
             assert!(missing.contains(part), "{how}: {missing}");
         }
         // With a cipher that has no checksum, a few of many wrong passphrases appear to decrypt.
         for number in 0..if how.starts_with("ec") { 600 } else { 1 } {
-            let wrong = read(passphrase(&format!("wrong {number}"))).expect_err("another's").to_string();
+            let wrong = read(passphrase(&format!("wrong {number}"))).expect_err("the passphrase is wrong").to_string();
             assert!(
                 wrong.contains("server.key: line 1: ") && wrong.contains("passphrase is wrong"),
                 "{wrong}"
@@ -220,7 +220,7 @@ fn keys_with_a_passphrase_are_opened() {
 }
 
 #[test]
-fn a_pkcs12_file_that_stays_closed_says_why() {
+fn a_missing_or_wrong_pkcs12_passphrase_is_reported() {
     let (side, (folder, _)) = (side(), chain());
     let file = folder.path().join("server.p12");
     for options in &PKCS12[..3] {
@@ -251,24 +251,24 @@ fn a_wrong_passphrase_that_yields_valid_padding_is_reported_as_wrong() {
 }
 
 #[test]
-fn other_files_are_refused_with_what_to_do() {
+fn unsupported_files_are_rejected_with_a_remedy() {
     let (side, (folder, _)) = (side(), chain());
     let file = folder.path().join("server");
     let exported = |options: &str| {
         export(folder.path(), options);
-        std::fs::read(folder.path().join("server.p12")).expect("it is made")
+        std::fs::read(folder.path().join("server.p12")).expect("the output file should exist")
     };
-    let certificate = std::fs::read(folder.path().join("leaf.pem")).expect("it is written");
+    let certificate = std::fs::read(folder.path().join("leaf.pem")).expect("read failed");
     let without_key = exported(" -nokeys");
     for (content, expected) in [
         (&b"\xfe\xed\xfe\xed\0\0\0\x02"[..], "`keytool -importkeystore -srckeystore FILE -destkeystore"),
         (b"\xce\xce\xce\xce\0\0\0\x02", "-srcstoretype JCEKS"),
         (&without_key, "holds no private key"),
         (b"\x30\x82\x01\0\x02\x01\x03\x30\0", "`openssl pkcs12 -in FILE -out NEW.pem`"),
-        (&certificate, "tls_certificate and tls_key go together, one key for each certificate"),
+        (&certificate, "each tls_certificate needs a tls_key"),
         (b"hello", "no PEM block"),
     ] {
-        std::fs::write(&file, content).expect("it is written");
+        std::fs::write(&file, content).expect("write failed");
         let mut files = files(from_ref(&file), &[], passphrase(PASSPHRASE));
         let error = files.load(&side.certificate).expect_err(expected).to_string();
         assert!(error.contains("server: ") && error.contains(expected), "{error}");
@@ -278,11 +278,11 @@ fn other_files_are_refused_with_what_to_do() {
 #[tokio::test]
 async fn a_new_file_with_a_new_passphrase_is_read_without_a_restart() {
     let side = side();
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (file, secret) = (folder.path().join("server.p12"), folder.path().join("passphrase"));
     let make = |passphrase: &str| {
         let leaf = write(folder.path(), 0, "one.example");
-        std::fs::write(&secret, format!("{passphrase}\n")).expect("it is written");
+        std::fs::write(&secret, format!("{passphrase}\n")).expect("write failed");
         openssl(
             folder.path(),
             "pkcs12 -export -in certificate-0.pem -inkey key-0.pem -out server.p12 -passout file:passphrase",
@@ -290,9 +290,9 @@ async fn a_new_file_with_a_new_passphrase_is_read_without_a_restart() {
         leaf
     };
     let first = make("first");
-    let given = Passphrase::read(&secret).expect("a line");
+    let given = Passphrase::read(&secret).expect("a passphrase file");
     let mut files = files(&[file], &[], Some(given));
-    files.load(&side.certificate).expect("it fits");
+    files.load(&side.certificate).expect("the file should load");
     assert_eq!(shown(&side, None), first);
     let keeper = tokio::spawn(files.keep(side.certificate.clone()));
     let second = make("a second one");

@@ -14,11 +14,11 @@ const DEVICE: &str = "urn:revoq:default:meter-1";
 
 fn identify(side: &Side, connection: &ServerConnection) -> Identity {
     let chain = connection.peer_certificates().expect("there is a certificate");
-    side.trust.identify(&chain[0], clock::now().millis()).expect("it is readable and valid")
+    side.trust.identify(&chain[0], clock::now().millis()).expect("the certificate should be valid")
 }
 
 fn refusal(side: &Side, leaf: Option<&Leaf>, version: &'static SupportedProtocolVersion) -> Box<Failed> {
-    connect(side, &client(leaf, version)).expect_err("it is refused")
+    connect(side, &client(leaf, version)).expect_err("the handshake should fail")
 }
 
 fn alert(description: AlertDescription) -> Option<Error> {
@@ -31,11 +31,11 @@ fn an_issued_certificate_names_its_device() {
     let side = Side::new(view([authority.change("devices", State::Active, true)]));
     let leaf = authority.issue(DEVICE);
     for version in VERSIONS {
-        let connection = connect(&side, &client(Some(&leaf), version)).expect("it is accepted");
-        let Identity::Vouched(principal) = identify(&side, &connection) else { panic!("nobody vouches") };
+        let connection = connect(&side, &client(Some(&leaf), version)).expect("handshake failed");
+        let Identity::Vouched(principal) = identify(&side, &connection) else { panic!("expected a certificate from a known authority") };
         assert_eq!(principal.device.expect("a device").as_ref(), "meter-1");
         let Credential::Certificate { fingerprint, authority, .. } = principal.credential else {
-            panic!("it has a certificate")
+            panic!("expected a certificate credential")
         };
         assert_eq!(fingerprint, leaf.fingerprint());
         assert_eq!(authority.as_ref().map(AuthorityName::as_ref), Some("devices"));
@@ -58,30 +58,30 @@ fn a_denied_certificate_gets_the_alert() {
     let known = authority.change("devices", State::Active, true);
     side.publish(view([known, denied(&issued), denied(&registered)]));
     for leaf in [&issued, &registered] {
-        connect(&side, &client(Some(leaf), &TLS13)).expect("what is suspended is refused in CONNACK");
+        connect(&side, &client(Some(leaf), &TLS13)).expect("a suspension is only reported in CONNACK");
     }
 }
 
 #[test]
-fn a_revoked_authority_denies_what_is_below() {
+fn a_revoked_authority_denies_its_certificates() {
     let authority = Authority::new("devices");
     let leaf = authority.issue(DEVICE);
     let side = Side::new(view([authority.change("devices", State::Revoked, true)]));
     let Failed { client, .. } = *refusal(&side, Some(&leaf), &TLS13);
     assert_eq!(client, alert(AlertDescription::CertificateRevoked));
     side.publish(view([authority.change("devices", State::Suspended, true)]));
-    connect(&side, &super::client(Some(&leaf), &TLS13)).expect("what is suspended is refused in CONNACK");
+    connect(&side, &super::client(Some(&leaf), &TLS13)).expect("a suspension is only reported in CONNACK");
 }
 
 #[test]
-fn leaves_that_nobody_vouches_for_pass_to_the_look_up() {
+fn leaves_from_unknown_issuers_pass_the_handshake() {
     let stranger = Authority::new("stranger").issue(DEVICE);
     let side = Side::new(view([]));
     for leaf in [&version_1(), &self_signed_ca(), &stranger] {
         for version in VERSIONS {
-            let connection = connect(&side, &client(Some(leaf), version)).expect("its signature is good");
+            let connection = connect(&side, &client(Some(leaf), version)).expect("the signature should be valid");
             let Identity::Unknown { fingerprint, .. } = identify(&side, &connection) else {
-                panic!("who vouches?")
+                panic!("expected a certificate from an unknown authority")
             };
             assert_eq!(fingerprint, leaf.fingerprint());
         }
@@ -95,14 +95,14 @@ fn a_stolen_certificate_without_its_key_is_refused() {
         for version in VERSIONS {
             let mut config = ClientConfig::clone(&client(None, version));
             config.client_auth_cert_resolver = resolver(leaf.chain(), &other);
-            let Failed { server, .. } = *connect(&side, &Arc::new(config)).expect_err("it is refused");
+            let Failed { server, .. } = *connect(&side, &Arc::new(config)).expect_err("the handshake should fail");
             assert_eq!(server, Error::InvalidCertificate(CertificateError::BadSignature));
         }
     }
 }
 
 #[test]
-fn an_authority_vouches_for_its_own_tenant_and_only_if_it_is_ours() {
+fn only_a_signing_authority_identifies_devices_and_only_in_its_tenant() {
     let authority = Authority::new("devices");
     let foreign = authority.issue("urn:revoq:other:meter-1");
     let ours = authority.issue(DEVICE);
@@ -113,7 +113,7 @@ fn an_authority_vouches_for_its_own_tenant_and_only_if_it_is_ours() {
     assert!(matches!(side.trust.identify(&ours.chain()[0], now), Ok(Identity::Unknown { .. })));
 }
 
-/// This holds whichever intermediates are sent, and whether or not the leaf is cached.
+/// The lookup happens whichever intermediates are sent, and whether or not the leaf is cached.
 #[test]
 fn a_leaf_below_another_authority_is_always_looked_up() {
     let factory = Authority::new("factory");
@@ -134,7 +134,7 @@ fn a_leaf_below_another_authority_is_always_looked_up() {
                     [vec![known()], vec![known(), unrelated.change("unrelated", State::Active, true)]]
                 {
                     side.publish(view(changes));
-                    let connection = connect(&side, &config).expect("its signature is good");
+                    let connection = connect(&side, &config).expect("the signature should be valid");
                     assert!(matches!(identify(&side, &connection), Identity::Unknown { .. }));
                 }
             }
@@ -155,23 +155,23 @@ fn a_certificate_that_is_not_valid_yet_is_refused_whatever_its_kind() {
             assert_eq!(client, alert(AlertDescription::CertificateExpired));
         }
         let later = Millis(40_000_000_000_000);
-        side.trust.identify(&leaf.chain()[0], later).expect("it is valid by then");
+        side.trust.identify(&leaf.chain()[0], later).expect("the certificate should be valid later");
     }
 }
 
 #[test]
-fn records_are_as_small_as_devices_need_them() {
+fn records_respect_the_size_limit() {
     let mut side = Side::new(view([setting("client_certificate", "off")]));
     let setup = Setup { record_size_max: Some(512), ..side.setup.clone() };
     side.config = Arc::new(setup.config(Carries::Mqtt).expect("a configuration"));
     for version in VERSIONS {
         let name = ServerName::try_from("localhost").expect("a name");
         let device = ClientConnection::new(client(None, version), name).expect("a client");
-        let (mut server, _) = shake(&side, device).expect("it is accepted");
-        server.writer().write_all(&[7; 5_000]).expect("there is room");
+        let (mut server, _) = shake(&side, device).expect("handshake failed");
+        server.writer().write_all(&[7; 5_000]).expect("write failed");
         let mut wire = Vec::new();
         while server.wants_write() {
-            server.write_tls(&mut wire).expect("memory takes it");
+            server.write_tls(&mut wire).expect("writing to memory cannot fail");
         }
         let (mut rest, mut records) = (&wire[..], 0);
         while let [_, _, _, high, low, more @ ..] = rest {
@@ -194,24 +194,24 @@ fn an_expired_certificate_gets_its_own_alert() {
     assert_eq!(client, alert(AlertDescription::CertificateExpired));
     // If the leaf was verified before it expired, the verdict reports the expiry.
     let leaf = authority.issue_until(DEVICE, 2030);
-    side.trust.identify(&leaf.chain()[0], clock::now().millis()).expect("it is valid");
-    let identity = side.trust.identify(&leaf.chain()[0], Millis(u64::MAX)).expect("it is remembered");
-    let Identity::Vouched(principal) = identity else { panic!("nobody vouches") };
+    side.trust.identify(&leaf.chain()[0], clock::now().millis()).expect("the certificate should be valid");
+    let identity = side.trust.identify(&leaf.chain()[0], Millis(u64::MAX)).expect("the leaf should be cached");
+    let Identity::Vouched(principal) = identity else { panic!("expected a certificate from a known authority") };
     let verdict = side.view.load().verdict(&principal, Millis(u64::MAX));
     assert_eq!(verdict, revoq_credentials::Verdict::Deny(revoq_credentials::Cause::Expired));
 }
 
 #[test]
-fn whether_certificates_are_asked_for_is_read_live() {
+fn the_client_certificate_setting_applies_without_a_restart() {
     let side = Side::new(view([setting("client_certificate", "off")]));
     let leaf = version_1();
     for version in VERSIONS {
         side.publish(view([setting("client_certificate", "off")]));
-        let connection = connect(&side, &client(Some(&leaf), version)).expect("nobody is asked");
+        let connection = connect(&side, &client(Some(&leaf), version)).expect("no certificate should be requested");
         assert!(connection.peer_certificates().is_none());
         side.publish(view([setting("client_certificate", "optional")]));
-        connect(&side, &client(None, version)).expect("none is fine");
-        let connection = connect(&side, &client(Some(&leaf), version)).expect("one is fine");
+        connect(&side, &client(None, version)).expect("a certificate should be optional");
+        let connection = connect(&side, &client(Some(&leaf), version)).expect("a certificate should be accepted");
         assert!(connection.peer_certificates().is_some());
         side.publish(view([setting("client_certificate", "required")]));
         let Failed { server, .. } = *refusal(&side, None, version);
@@ -223,9 +223,9 @@ fn whether_certificates_are_asked_for_is_read_live() {
 fn aes_128_is_chosen_though_clients_put_aes_256_first() {
     let side = Side::new(view([setting("client_certificate", "optional")]));
     for version in VERSIONS {
-        let connection = connect(&side, &client(None, version)).expect("it is accepted");
+        let connection = connect(&side, &client(None, version)).expect("handshake failed");
         let suite = connection.negotiated_cipher_suite().expect("the handshake is over").suite();
-        let name = suite.as_str().expect("it has a name");
+        let name = suite.as_str().expect("a cipher suite name");
         assert!(name.ends_with("AES_128_GCM_SHA256"), "{name}");
     }
 }

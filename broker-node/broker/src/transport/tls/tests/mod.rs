@@ -23,7 +23,7 @@ use rustls::{
 use super::*;
 use certificates::{Leaf, self_signed_ca};
 
-/// A node's side of TLS, in memory.
+/// A node's TLS server state, for in-memory handshakes.
 pub(crate) struct Side {
     pub(crate) view: Arc<ArcSwap<View>>,
     pub(crate) trust: Arc<Trust>,
@@ -42,7 +42,7 @@ impl Side {
         let verifier = Verifier::new(view.clone(), trust.clone(), algorithms);
         let (tickets, certificate) = (Arc::<Tickets>::default(), Arc::<ServerCertificate>::default());
         let leaf = self_signed_ca();
-        let certified = CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("they fit");
+        let certified = CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("the key should match");
         certificate.set(certified, Vec::new());
         let setup = Setup {
             verifier,
@@ -115,20 +115,20 @@ pub(crate) fn shake(
     for _ in 0..10 {
         let mut wire = Vec::new();
         while client.wants_write() {
-            client.write_tls(&mut wire).expect("memory takes it");
+            client.write_tls(&mut wire).expect("writing to memory cannot fail");
         }
         let mut wire = &wire[..];
         while !wire.is_empty() && failed.is_none() {
-            server.read_tls(&mut wire).expect("memory gives it");
+            server.read_tls(&mut wire).expect("reading from memory cannot fail");
             failed = server.process_new_packets().err();
         }
         let mut wire = Vec::new();
         while server.wants_write() {
-            server.write_tls(&mut wire).expect("memory takes it");
+            server.write_tls(&mut wire).expect("writing to memory cannot fail");
         }
         let mut wire = &wire[..];
         while !wire.is_empty() {
-            client.read_tls(&mut wire).expect("memory gives it");
+            client.read_tls(&mut wire).expect("reading from memory cannot fail");
             if let Err(error) = client.process_new_packets() {
                 let server = failed.unwrap_or(Error::HandshakeNotComplete);
                 return Err(Box::new(Failed { server, client: Some(error) }));
@@ -138,7 +138,7 @@ pub(crate) fn shake(
             return Err(Box::new(Failed { server: failed, client: None }));
         }
     }
-    assert!(!server.is_handshaking() && !client.is_handshaking(), "the handshake does not end");
+    assert!(!server.is_handshaking() && !client.is_handshaking(), "the handshake did not complete");
     Ok((server, client))
 }
 

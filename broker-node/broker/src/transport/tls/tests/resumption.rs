@@ -13,7 +13,7 @@ fn set_keys(side: &Side, keys: &[u8]) {
 }
 
 fn kind(side: &Side, client: &Arc<ClientConfig>) -> HandshakeKind {
-    connect(side, client).expect("it is accepted").handshake_kind().expect("it is over")
+    connect(side, client).expect("handshake failed").handshake_kind().expect("the handshake should be complete")
 }
 
 #[test]
@@ -44,22 +44,22 @@ fn a_session_resumes_at_another_node_with_the_same_keys() {
 }
 
 #[test]
-fn the_verdict_after_a_resumed_handshake_is_that_of_now() {
+fn a_resumed_handshake_is_evaluated_against_the_current_view() {
     let authority = Authority::new("devices");
     let leaf = authority.issue(DEVICE);
     for version in [&TLS12, &TLS13] {
         let side = Side::new(view([authority.change("devices", State::Active, true)]));
         set_keys(&side, &[1]);
         let client = client(Some(&leaf), version);
-        connect(&side, &client).expect("it is accepted");
+        connect(&side, &client).expect("handshake failed");
         side.publish(view([authority.change("devices", State::Active, true), denied(&leaf)]));
         // TLS itself accepts the client, because resumption skips the verifier.
-        let connection = connect(&side, &client).expect("a ticket resumes");
+        let connection = connect(&side, &client).expect("resumption failed");
         assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Resumed));
-        let chain = connection.peer_certificates().expect("the ticket brings the chain back");
+        let chain = connection.peer_certificates().expect("the ticket should restore the chain");
         let now = clock::now().millis();
         let Ok(Identity::Vouched(principal)) = side.trust.identify(&chain[0], now) else {
-            panic!("nobody vouches")
+            panic!("expected a certificate from a known authority")
         };
         let verdict = side.view.load().verdict(&principal, now);
         assert_eq!(verdict, Verdict::Deny(Cause::Certificate(State::Suspended)));
@@ -67,16 +67,16 @@ fn the_verdict_after_a_resumed_handshake_is_that_of_now() {
 }
 
 #[test]
-fn a_ticket_from_before_certificates_were_required_brings_no_identity() {
+fn a_ticket_from_before_certificates_were_required_is_anonymous() {
     let side = Side::new(view([setting("client_certificate", "off")]));
     set_keys(&side, &[1]);
     let client = client(None, &TLS13);
-    connect(&side, &client).expect("nobody is asked");
+    connect(&side, &client).expect("no certificate should be requested");
     side.publish(view([setting("client_certificate", "required")]));
-    let connection = connect(&side, &client).expect("a ticket resumes");
+    let connection = connect(&side, &client).expect("resumption failed");
     assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Resumed));
     assert!(
         connection.peer_certificates().is_none(),
-        "it is anonymous, and the verdict says what that means"
+        "the resumed client should be anonymous"
     );
 }

@@ -39,10 +39,10 @@ const SIGNATURES: [&str; 13] = [
 ];
 
 #[test]
-fn the_lists_of_the_manual_are_those_of_the_server() {
+fn the_server_offers_the_documented_parameters() {
     let side = Side::new(view([setting("client_certificate", "off")]));
     let versions = [&TLS13, &TLS12].map(|version| {
-        let connection = connect(&side, &client(None, version)).expect("it is accepted");
+        let connection = connect(&side, &client(None, version)).expect("handshake failed");
         connection.protocol_version().and_then(|version| version.as_str())
     });
     assert_eq!(versions, VERSIONS.map(Some));
@@ -58,9 +58,9 @@ fn the_lists_of_the_manual_are_those_of_the_server() {
 }
 
 #[test]
-fn the_page_for_operators_names_all_cipher_suites_or_none() {
+fn the_reference_page_lists_all_cipher_suites_or_none() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/transports.md");
-    let page = std::fs::read_to_string(page).expect("the page is there");
+    let page = std::fs::read_to_string(page).expect("the docs page should exist");
     let named: Vec<_> = page.split('`').filter(|word| word.starts_with("TLS_")).collect();
     assert!(named.is_empty() || named == CIPHER_SUITES, "{named:?}");
 }

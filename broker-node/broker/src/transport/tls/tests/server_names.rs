@@ -11,13 +11,13 @@ use super::*;
 pub(super) fn made(names: &[&str]) -> (rcgen::Certificate, rcgen::KeyPair) {
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
     let key = key();
-    (CertificateParams::new(names).expect("names").self_signed(&key).expect("it is signed"), key)
+    (CertificateParams::new(names).expect("names").self_signed(&key).expect("signing failed"), key)
 }
 
 pub(super) fn certified(names: &[&str]) -> CertifiedKey {
     let (certificate, key) = made(names);
     let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
-    CertifiedKey::from_der(vec![certificate.der().clone()], key, &provider()).expect("they fit")
+    CertifiedKey::from_der(vec![certificate.der().clone()], key, &provider()).expect("the key should match")
 }
 
 /// Returns the certificate presented to a client that requests this name.
@@ -30,12 +30,12 @@ pub(super) fn shown_chain(side: &Side, name: Option<&str>) -> Vec<CertificateDer
     config.enable_sni = name.is_some();
     let name = ServerName::try_from(name.unwrap_or("unused").to_owned()).expect("a name");
     let client = ClientConnection::new(Arc::new(config), name).expect("a client");
-    let (_, client) = shake(side, client).expect("it is accepted");
+    let (_, client) = shake(side, client).expect("handshake failed");
     client.peer_certificates().expect("a certificate").to_vec()
 }
 
 #[test]
-fn each_name_has_its_certificate_and_other_names_the_first() {
+fn sni_selects_the_certificate_and_defaults_to_the_first() {
     let side = Side::new(view([setting("client_certificate", "off")]));
     let first = certified(&["one.example", "Mixed.Example"]);
     let second = certified(&["*.devices.example", "one.example"]);
@@ -62,7 +62,7 @@ fn each_name_has_its_certificate_and_other_names_the_first() {
 }
 
 #[test]
-fn a_known_protocol_or_none_is_spoken_and_unknown_ones_are_refused() {
+fn alpn_accepts_a_known_protocol_or_none_and_rejects_others() {
     let side = Side::new(view([setting("client_certificate", "off")]));
     for (offered, chosen) in [
         (&["mqtt"][..], Some("mqtt")),
@@ -70,11 +70,11 @@ fn a_known_protocol_or_none_is_spoken_and_unknown_ones_are_refused() {
         (&["h2", "x-amzn-mqtt-ca", "mqtt"], Some("mqtt")),
         (&[], None),
     ] {
-        let connection = connect(&side, &offering(offered)).expect("it is accepted");
+        let connection = connect(&side, &offering(offered)).expect("handshake failed");
         assert_eq!(connection.alpn_protocol(), chosen.map(str::as_bytes), "{offered:?}");
     }
     for offered in [&["h2"][..], &["http/1.1", "MQTT"]] {
-        let failed = connect(&side, &offering(offered)).expect_err("nothing is known");
+        let failed = connect(&side, &offering(offered)).expect_err("unknown protocols should be rejected");
         assert_eq!(failed.client, Some(Error::AlertReceived(AlertDescription::NoApplicationProtocol)));
     }
 }

@@ -10,7 +10,7 @@ const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
 fn bytes(mut frame: Frame) -> Vec<u8> {
     frame.header_mut().mask = Some(MASK);
     let mut bytes = Vec::new();
-    frame.format(&mut bytes).expect("memory takes it");
+    frame.format(&mut bytes).expect("writing to memory cannot fail");
     bytes
 }
 
@@ -34,7 +34,7 @@ fn read(reader: &mut Reader, bytes: &[u8], size: usize) -> Result<Vec<u8>, Fault
 }
 
 #[test]
-fn payload_comes_out_however_it_is_cut() {
+fn payload_is_decoded_for_any_chunk_size() {
     let long: Vec<u8> = (0..70_000_u32).map(|n| (n % 251) as u8).collect();
     let mut stream = Vec::new();
     let mut expected = Vec::new();
@@ -60,10 +60,10 @@ fn payload_comes_out_however_it_is_cut() {
 }
 
 #[test]
-fn each_fault_has_its_code() {
+fn each_violation_has_its_close_code() {
     let unmasked = |frame: Frame| {
         let mut bytes = Vec::new();
-        frame.format(&mut bytes).expect("memory takes it");
+        frame.format(&mut bytes).expect("writing to memory cannot fail");
         bytes
     };
     let changed = |mut bytes: Vec<u8>, at: usize, bits: u8| {
@@ -107,7 +107,7 @@ fn each_fault_has_its_code() {
 }
 
 #[test]
-fn a_close_frame_is_answered_with_its_code_and_ends_everything() {
+fn a_close_frame_is_echoed_and_ends_the_input() {
     for (frame, code) in [
         (bytes(Frame::close(None)), 1000),
         (close(1000, ""), 1000),
@@ -123,7 +123,7 @@ fn a_close_frame_is_answered_with_its_code_and_ends_everything() {
 }
 
 #[test]
-fn no_bytes_make_it_panic_or_grow() {
+fn random_input_does_not_panic_or_expand() {
     let mut random = rand::rngs::SmallRng::seed_from_u64(1);
     for _ in 0..20_000 {
         let mut reader = Reader::new(1000);

@@ -32,11 +32,11 @@ fn with(name: &str, value: &str) -> String {
 /// Returns the response, and whether the upgrade succeeded.
 async fn answer(terms: &Terms, request: &str) -> (String, bool) {
     let (mut client, server) = duplex(64 * 1024);
-    client.write_all(request.as_bytes()).await.expect("it fits");
+    client.write_all(request.as_bytes()).await.expect("write failed");
     let upgraded = match upgrade(server, terms, 1000).await {
         Ok(_) => true,
         Err(NoWebSocket::Told(_)) => false,
-        Err(NoWebSocket::Gone) => panic!("the client is there"),
+        Err(NoWebSocket::Gone) => panic!("the client is still connected"),
     };
     let mut answer = String::new();
     client.read_to_string(&mut answer).await.expect("text");
@@ -60,15 +60,15 @@ async fn a_good_request_is_answered_with_its_subprotocol() {
         assert!(answer.ends_with("\r\n\r\n"));
     }
     let (_, upgraded) = answer(&terms(&[]), &request("GET /mqtt?token=1 HTTP/1.1", &GOOD)).await;
-    assert!(upgraded, "a query is none of the path");
+    assert!(upgraded, "the query string is not part of the path");
 }
 
 #[tokio::test]
-async fn each_wrong_request_is_told_what_is_wrong() {
+async fn invalid_requests_get_a_specific_error_response() {
     let long = "x".repeat(9000);
     for (request, status, text) in [
-        (request("GET / HTTP/1.1", &GOOD), "404 Not Found", "another path"),
-        (request("GET /mqtt/ HTTP/1.1", &GOOD), "404 Not Found", "another path"),
+        (request("GET / HTTP/1.1", &GOOD), "404 Not Found", "not served at this path"),
+        (request("GET /mqtt/ HTTP/1.1", &GOOD), "404 Not Found", "not served at this path"),
         (request("POST /mqtt HTTP/1.1", &GOOD), "405 Method Not Allowed", "Allow: GET\r\n"),
         (request("GET /mqtt HTTP/1.0", &GOOD), "400 Bad Request", "HTTP/1.1"),
         ("\u{10}\u{12}\0\u{4}MQTT\r\n\r\n".to_owned(), "400 Bad Request", "HTTP/1.1"),
@@ -83,7 +83,7 @@ async fn each_wrong_request_is_told_what_is_wrong() {
         (with("Sec-WebSocket-Protocol", ""), "400 Bad Request", "must offer mqtt"),
         (with("Sec-WebSocket-Protocol", "chat, MQTT"), "400 Bad Request", "must offer mqtt"),
         (with("X-Long", &long), "431 Request Header Fields Too Large", "8192"),
-        (format!("{}\u{2}", with("", "")), "400 Bad Request", "nothing may follow"),
+        (format!("{}\u{2}", with("", "")), "400 Bad Request", "unexpected data"),
     ] {
         let (answer, upgraded) = answer(&terms(&[]), &request).await;
         assert!(!upgraded, "{request}");
@@ -93,7 +93,7 @@ async fn each_wrong_request_is_told_what_is_wrong() {
 }
 
 #[tokio::test]
-async fn an_origin_is_let_in_if_it_is_listed_or_no_list_is_given() {
+async fn an_origin_is_accepted_if_it_is_listed_or_the_list_is_empty() {
     let listed = terms(&["https://console.example.com", "null"]);
     for (origin, is_let_in) in [
         ("https://console.example.com", true),
@@ -112,14 +112,14 @@ async fn an_origin_is_let_in_if_it_is_listed_or_no_list_is_given() {
 }
 
 #[tokio::test]
-async fn a_request_may_come_byte_by_byte_or_not_at_all() {
+async fn fragmented_and_truncated_requests_are_handled() {
     let (mut client, server) = duplex(16);
     let send = async {
         for byte in with("", "").bytes() {
-            client.write_all(&[byte]).await.expect("it is read");
+            client.write_all(&[byte]).await.expect("write failed");
         }
         let mut answer = [0; 12];
-        client.read_exact(&mut answer).await.expect("an answer");
+        client.read_exact(&mut answer).await.expect("a response");
         assert_eq!(&answer, b"HTTP/1.1 101");
         drop(client);
     };
@@ -127,7 +127,7 @@ async fn a_request_may_come_byte_by_byte_or_not_at_all() {
     let (upgraded, ()) = tokio::join!(upgrade(server, &listed, 1000), send);
     assert!(!matches!(upgraded, Err(NoWebSocket::Told(_))));
     let (mut client, server) = duplex(1000);
-    client.write_all(b"GET /mqtt HT").await.expect("it fits");
+    client.write_all(b"GET /mqtt HT").await.expect("write failed");
     drop(client);
     assert!(matches!(upgrade(server, &listed, 1000).await, Err(NoWebSocket::Gone)));
 }

@@ -21,7 +21,7 @@ fn packets(count: usize) -> Vec<u8> {
             properties: PublishProperties::default(),
             payload: vec![7; size].into(),
         };
-        encode(&Packet::Publish(publish), Version::V5, &mut bytes).expect("it fits");
+        encode(&Packet::Publish(publish), Version::V5, &mut bytes).expect("encoding failed");
     }
     bytes.to_vec()
 }
@@ -44,13 +44,13 @@ async fn frames(bytes: &[u8], room: usize) -> Vec<Vec<u8>> {
 
 async fn read(mut peer: DuplexStream) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
-    peer.read_to_end(&mut all).await.expect("it is open");
+    peer.read_to_end(&mut all).await.expect("read failed");
     let mut cursor = Cursor::new(&all[..]);
     let mut payloads = Vec::new();
     while let Some((header, length)) = FrameHeader::parse(&mut cursor).expect("a header") {
         assert!(header.is_final && header.opcode == OpCode::Data(Data::Binary), "{header:?}");
-        let start = usize::try_from(cursor.position()).expect("it is in memory");
-        let end = start + usize::try_from(length).expect("it is in memory");
+        let start = usize::try_from(cursor.position()).expect("fits in usize");
+        let end = start + usize::try_from(length).expect("fits in usize");
         payloads.push(all[start..end].to_vec());
         cursor.set_position(end as u64);
     }
@@ -58,7 +58,7 @@ async fn read(mut peer: DuplexStream) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn each_packet_has_a_frame_however_the_carrier_takes_it() {
+async fn each_packet_gets_its_own_frame_despite_partial_writes() {
     let bytes = packets(2 * FRAMES_MAX + 3);
     for room in [1, 2, 3, 7, 1000, 1 << 20] {
         let payloads = frames(&bytes, room).await;
@@ -71,7 +71,7 @@ async fn each_packet_has_a_frame_however_the_carrier_takes_it() {
 }
 
 #[tokio::test]
-async fn a_part_of_a_packet_is_written_too() {
+async fn an_incomplete_packet_is_written() {
     let bytes = packets(3);
     let part = &bytes[..bytes.len() - 1];
     assert_eq!(frames(part, 9).await.concat(), part);
