@@ -40,7 +40,7 @@ pub struct Guard(pub Arc<dyn Any + Send + Sync>);
 
 impl fmt::Debug for Guard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Guard")
+        f.write_str("DeliveryGuard")
     }
 }
 
@@ -68,7 +68,7 @@ pub struct Delivery {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extras {
-    /// The caller's identifier for the shared subscription. Another member could receive the message instead.
+    /// The caller's identifier for the shared subscription that matched, if any.
     pub(crate) group: Option<u64>,
     pub(crate) guard: Option<Guard>,
     /// The position in the log that stores the message for this client.
@@ -136,7 +136,8 @@ impl Delivery {
     }
 
     /// Sets the position in the log that stores the message for this client. Positions only increase. Like a
-    /// [`Guard`], the position is not part of the wire format: the reader of the log already knows it.
+    /// [`DeliveryGuard`], the position is not part of the wire format: the reader of the log already knows
+    /// it.
     #[must_use]
     #[inline]
     pub fn stored(mut self, position: u64) -> Delivery {
@@ -172,14 +173,14 @@ impl Delivery {
         &self.message
     }
 
-    /// The QoS with which it is sent.
+    /// The QoS with which the message is sent to this client.
     #[must_use]
     #[inline]
     pub fn qos(&self) -> QoS {
         self.qos
     }
 
-    /// The RETAIN flag with which it is sent.
+    /// The RETAIN flag with which the message is sent to this client.
     #[must_use]
     #[inline]
     pub fn retain(&self) -> bool {
@@ -193,21 +194,21 @@ impl Delivery {
         self.extras.as_ref()?.group
     }
 
-    /// See [`Delivery::guarded`].
+    /// See [`Delivery::with_guard`].
     #[must_use]
     #[inline]
     pub fn guard(&self) -> Option<&Guard> {
         self.extras.as_ref()?.guard.as_ref()
     }
 
-    /// The position set by [`Delivery::stored`], or `None` if the message is not stored in a log.
+    /// The position set by [`Delivery::with_position`], or `None` if the message is not stored in a log.
     #[must_use]
     #[inline]
     pub fn position(&self) -> Option<u64> {
         self.extras.as_ref()?.position
     }
 
-    /// The stream on which it is sent, which is the one on which the client subscribed.
+    /// The stream on which the client subscribed, and on which the message is sent.
     #[must_use]
     #[inline]
     pub fn stream(&self) -> StreamId {

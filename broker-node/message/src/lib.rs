@@ -1,7 +1,7 @@
 //! Messages between clients, and the session state of offline clients.
 //!
 //! A [`Message`] goes from one publisher to any number of subscribers. A [`Delivery`] is a message for one
-//! client, with the [`SubscriptionTerms`] of its subscriptions applied. A [`KeptSession`] is the session
+//! client, with the [`SubscriptionTerms`] of its subscriptions applied. A [`SessionSnapshot`] is the session
 //! state that outlives a connection. All of them are plain data. `wire.rs` defines how they are encoded for
 //! other nodes and for storage.
 //!

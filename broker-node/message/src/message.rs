@@ -15,21 +15,24 @@ pub(crate) const DETACHED_BELOW: usize = 16 * 1024;
 
 /// A published message, shared by all of its subscribers.
 ///
-/// It is encoded at most once per protocol version and QoS. Subscribers of the same kind copy those bytes.
+/// It is encoded at most once per protocol version and QoS. Subscribers with the same version and QoS copy
+/// those bytes.
 #[derive(Debug)]
 pub struct Message {
     pub(crate) publish: Publish,
-    /// When a broker node received it from the publisher, or 0 if that was before this machine's tick 0.
+    /// When a broker node received the message from its publisher, or 0 if that was before this machine's
+    /// tick 0.
     pub(crate) received: Tick,
-    /// How long before tick 0 it was received, in milliseconds.
+    /// How long before tick 0 the message was received, in milliseconds.
     pub(crate) waited_ms: u64,
-    /// Whether it owns its memory and references no read buffer.
+    /// Whether the message owns its memory and references no read buffer.
     is_detached: bool,
-    /// Encoded packets, indexed by [`kind`]. `None` means that the message is too long for that kind.
+    /// Encoded packets, indexed by [`packet_index`]. `None` means that the message is too large for that
+    /// encoding.
     packets: [OnceLock<Option<Box<EncodedPublish>>>; 6],
     /// A detached copy, created when the message is first queued.
     detached: OnceLock<Arc<Message>>,
-    /// The number of outbound queues that hold it.
+    /// The number of outbound queues that hold the message.
     queues: AtomicU32,
 }
 
@@ -77,7 +80,7 @@ impl Message {
         }
     }
 
-    /// The topic to which it was published.
+    /// The topic to which the message was published.
     #[must_use]
     #[inline]
     pub fn topic(&self) -> &Topic {
@@ -91,14 +94,14 @@ impl Message {
         &self.publish.payload
     }
 
-    /// The QoS with which it was published.
+    /// The QoS with which the message was published.
     #[must_use]
     #[inline]
     pub fn qos(&self) -> QoS {
         self.publish.qos
     }
 
-    /// The RETAIN flag with which it was published.
+    /// The RETAIN flag with which the message was published.
     #[must_use]
     #[inline]
     pub fn retain(&self) -> bool {
@@ -119,7 +122,7 @@ impl Message {
         publish.topic.len() + publish.properties.forwarded.bytes().len() + publish.payload.len()
     }
 
-    /// Records that an outbound queue holds the message. Returns `true` if no other does.
+    /// Records that an outbound queue holds the message. Returns `true` if no other queue holds it.
     #[inline]
     pub fn enter_queue(&self) -> bool {
         self.queues.fetch_add(1, Ordering::Relaxed) == 0
@@ -195,8 +198,8 @@ impl Message {
         }
     }
 
-    /// Returns the PUBLISH packet for subscribers of one kind, or `None` if the message is too large for any
-    /// packet.
+    /// Returns the PUBLISH packet for a protocol version and QoS, or `None` if the message is too large for
+    /// any packet.
     #[must_use]
     #[inline]
     pub fn packet(&self, version: Version, qos: QoS, retain: bool) -> Option<Cow<'_, EncodedPublish>> {
@@ -236,27 +239,27 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_leaves_the_read_buffer() {
+    fn a_small_queued_message_is_detached_from_the_read_buffer() {
         let mut buffer = BytesMut::from(&[0; 64 * 1024][..]);
         let message = message(buffer.split_to(100).freeze(), None);
         let (one, two) = (message.waiting(), message.waiting());
         drop(message);
-        assert!(Arc::ptr_eq(&one, &two), "one copy for all who wait");
+        assert!(Arc::ptr_eq(&one, &two), "all queues share one copy");
         assert!(Arc::ptr_eq(&one, &one.waiting()), "a copy is not copied again");
         drop(buffer);
         assert!(one.payload().is_unique(), "the copy has its own memory");
     }
 
     #[test]
-    fn what_is_large_waits_where_it_is() {
+    fn a_large_queued_message_is_not_copied() {
         let message = message(Bytes::from(vec![0; DETACHED_BELOW]), None);
         assert!(Arc::ptr_eq(&message, &message.waiting()));
     }
 
     #[test]
-    fn a_message_from_the_future_ages_from_now_on() {
+    fn a_receive_time_in_the_future_is_clamped_to_now() {
         let message = message(Bytes::new(), Some(10)).received_at(Tick(60_000)).received_by(Tick(1_000));
         assert_eq!(message.age(Tick(4_000)), Age::Waited { expiry_s: 7 });
-        assert_eq!(message.received_by(Tick(3_000)).age(Tick(12_000)), Age::Expired, "it gets no younger");
+        assert_eq!(message.received_by(Tick(3_000)).age(Tick(12_000)), Age::Expired, "past times are kept");
     }
 }

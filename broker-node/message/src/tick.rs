@@ -5,7 +5,7 @@ use std::ops::Add;
 /// A point in time, in milliseconds on a monotonic clock with an arbitrary origin.
 ///
 /// All sessions that exchange messages must use the same clock, because the age of a message determines its
-/// remaining expiry interval. [`Epoch`] converts between machines.
+/// remaining expiry interval. [`ClockEpoch`] converts between machines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Tick(pub u64);
 

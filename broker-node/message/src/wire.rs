@@ -41,22 +41,22 @@ const NUMBER_LEN_MAX: u32 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The bytes were written by a newer node, or are not in this format.
-    #[error("version {0} of the wire form is not known")]
+    #[error("unknown wire format version {0}")]
     Version(u8),
-    /// The input ends before the value does.
-    #[error("the bytes end before the value does")]
+    /// The input ends in the middle of a value.
+    #[error("unexpected end of input")]
     Truncated,
     /// A number exceeds 32 bits, or is not minimally encoded.
-    #[error("a number that is too long")]
+    #[error("a number exceeds 32 bits or is not minimally encoded")]
     Number,
     /// Undefined flags are set.
     #[error("unknown flags")]
     Flags,
     /// Entries are duplicated or out of order, or a QoS 0 message is queued or in flight.
-    #[error("a session that no client can have")]
+    #[error("the session has duplicate or unordered entries, or a QoS 0 message")]
     Session,
     /// A field is not valid in MQTT.
-    #[error("a field that MQTT forbids")]
+    #[error("a field is not valid in MQTT")]
     Field(#[from] Fault),
 }
 
@@ -90,7 +90,7 @@ impl Message {
     /// buffer, so a caller that keeps them for long should make a [detached](Message::detached) copy.
     ///
     /// `epoch` is the epoch of the local clock that measures the message's age. If the sender's clock is
-    /// ahead, the receive time may be in the future: see [`received_by`](Message::received_by).
+    /// ahead, the receive time may be in the future: see [`clamp_received`](Message::clamp_received).
     ///
     /// # Errors
     /// Returns the first error found. The rest of `from` is then unusable.

@@ -78,7 +78,7 @@ mod tests {
         let bytes: Vec<u8> = (0..64).collect();
         let names: HashSet<LevelName> = (0..=64).map(|len| LevelName::from(&bytes[..len])).collect();
         for len in 0..=64 {
-            let name = names.get(&bytes[..len]).expect("it is there");
+            let name = names.get(&bytes[..len]).expect("every length was inserted");
             assert_eq!(name.as_slice(), &bytes[..len]);
             assert_eq!(matches!(name, LevelName::Inline(..)), len <= INLINE_MAX);
         }

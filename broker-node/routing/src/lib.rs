@@ -1,13 +1,13 @@
 //! Topic matching for subscriptions, retained messages and other broker nodes.
 //!
-//! - [`Table`] finds the subscriptions that match a topic.
-//! - [`Shared`] selects the member of each shared subscription that receives a message.
-//! - [`Retained`] finds the retained messages that match a filter, page by page.
+//! - [`SubscriptionTable`] finds the subscriptions that match a topic.
+//! - [`SharedSubscriptions`] selects the member of each shared subscription that receives a message.
+//! - [`RetainedTrie`] finds the retained messages that match a filter, page by page.
 //! - [`PeerInterest`] finds the other broker nodes that need a message.
 //!
-//! [`Table`] keeps filters without wildcards, which most devices use, in a hash table and finds them with one
-//! lookup. It keeps wildcard filters in a trie of topic levels. Neither is traversed recursively, so a deep
-//! filter cannot overflow the stack, and both release memory when filters are removed.
+//! [`SubscriptionTable`] keeps filters without wildcards, which most devices use, in a hash table and finds
+//! them with one lookup. It keeps wildcard filters in a trie of topic levels. Neither is traversed
+//! recursively, so a deep filter cannot overflow the stack, and both release memory when filters are removed.
 
 mod exact;
 mod hash;

@@ -77,7 +77,7 @@ impl<V> Retained<V> {
             if !node.children.contains_key(level) {
                 node.children.insert(level.into(), Node::default());
             }
-            node = node.children.get_mut(level).expect("it is there now");
+            node = node.children.get_mut(level).expect("the child exists or was just inserted");
         }
         let previous = node.entry.replace((topic.detached(), value));
         self.len += usize::from(previous.is_none());

@@ -127,7 +127,7 @@ impl<T: Copy + Eq + Hash, O: Clone> Shared<T, O> {
     /// members that should receive the message only as a last resort.
     ///
     /// Both callbacks identify a group by the [`stable_hash`] of its full filter, like
-    /// [`Group::id`](crate::Group::id).
+    /// [`SharedGroup::id`](crate::SharedGroup::id).
     pub fn offer(
         &self,
         topic: &Topic,

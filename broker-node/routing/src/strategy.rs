@@ -24,9 +24,9 @@ pub enum Strategy {
     HashTopic,
     /// Round robin among the members on the publisher's broker node.
     ///
-    /// A [`Shared`](crate::Shared) holds only the members on one node, so it treats this as
-    /// [`RoundRobin`](Strategy::RoundRobin). The caller tries other nodes only if
-    /// [`Shared::offer`](crate::Shared::offer) finds no local member.
+    /// A [`SharedSubscriptions`](crate::SharedSubscriptions) holds only the members on one node, so it treats
+    /// this as [`RoundRobin`](Strategy::RoundRobin). The caller tries other nodes only if
+    /// [`SharedSubscriptions::offer`](crate::SharedSubscriptions::offer) finds no local member.
     LocalFirst,
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn scale(key: u64, buckets: usize) -> usize {
 
 /// Maps `key` to the range `0..buckets` so that few keys move when the last bucket is added or removed
 /// (Lamping and Veach, "A Fast, Minimal Memory, Consistent Hash Algorithm", 2014).
-#[expect(clippy::cast_possible_truncation, reason = "a conversion that saturates ends the loop")]
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates, which ends the loop")]
 pub(crate) fn jump_hash(mut key: u64, buckets: usize) -> usize {
     let (mut bucket, mut next) = (0, 0);
     while next < buckets {

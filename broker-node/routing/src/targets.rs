@@ -18,7 +18,7 @@ pub(crate) enum Targets<T, O> {
 pub(crate) struct Many<T, O> {
     entries: Vec<(T, O)>,
     /// The position of each target in `entries`. Built when there are more than [`LINEAR_MAX`] entries, and
-    /// dropped by [`Many::shrink`].
+    /// dropped by [`TargetList::shrink`].
     index: Option<HashMap<T, usize>>,
 }
 

@@ -264,7 +264,7 @@ mod tests {
     fn removing_filters_releases_memory() {
         let mut trie = Trie::new(HashKeys::from([1, 2, 3, 4]));
         let filters: Vec<TopicFilter> =
-            (0..10_000).map(|n| format!("a/{}/{n}/+", n % 7).parse().expect("legal")).collect();
+            (0..10_000).map(|n| format!("a/{}/{n}/+", n % 7).parse().expect("a filter")).collect();
         for filter in &filters {
             trie.insert(filter, 1, ());
         }
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn freed_slots_are_reused() {
         let mut trie = Trie::new(HashKeys::from([1, 2, 3, 4]));
-        let filter: TopicFilter = "a/b/+".parse().expect("legal");
+        let filter: TopicFilter = "a/b/+".parse().expect("a filter");
         for _ in 0..100 {
             trie.insert(&filter, 1, ());
             trie.remove(&filter, 1);

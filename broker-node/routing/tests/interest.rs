@@ -72,12 +72,12 @@ fn a_node_receives_only_the_qos_classes_it_announced() {
     let mut pair = Pair::new(UNLIMITED);
     let (high, low) = (Wants { qos_0: false, qos_1_2: true }, Wants { qos_0: true, qos_1_2: false });
     for (wants, expected) in [(high, [false, true, true]), (low, [true, true, true])] {
-        let notice = pair.own.add(1, &filter("a"), wants).expect("it is new");
+        let notice = pair.own.add(1, &filter("a"), wants).expect("the QoS class is new");
         pair.peers.apply(7, &notice);
         let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
         assert_eq!(qos.map(|qos| recipients(&pair.peers, 1, "a", qos) == [7]), expected);
     }
-    let notice = pair.own.remove(1, &filter("a"), high).expect("nobody else wants it");
+    let notice = pair.own.remove(1, &filter("a"), high).expect("no subscriber is left");
     let Notice::Filter { was, wants, .. } = notice else { panic!("{notice:?}") };
     assert_eq!((was, wants), (Wants::EVERYTHING, low));
 }
@@ -245,7 +245,7 @@ impl Mesh {
 
     fn check_sums(&self) -> Result<(), TestCaseError> {
         for (node, own) in (0..).zip(&self.owners) {
-            prop_assert_eq!(self.peers.sum(node), own.sum(), "of node {}", node);
+            prop_assert_eq!(self.peers.sum(node), own.sum(), "checksum of node {}", node);
         }
         Ok(())
     }

@@ -37,13 +37,13 @@ impl Mesh {
 
     fn join(&mut self, node: u8, text: &str) -> bool {
         let own = self.owners.entry(node).or_insert_with(|| OwnInterest::new(keys()));
-        let notice = own.add(TENANT, &filter(text), Wants::EVERYTHING).expect("each member counts");
+        let notice = own.add(TENANT, &filter(text), Wants::EVERYTHING).expect("the count changes");
         self.peers.apply(node, &notice)
     }
 
     fn leave(&mut self, node: u8, text: &str) {
-        let own = self.owners.get_mut(&node).expect("it has members");
-        let notice = own.remove(TENANT, &filter(text), Wants::EVERYTHING).expect("each member counts");
+        let own = self.owners.get_mut(&node).expect("the node has members");
+        let notice = own.remove(TENANT, &filter(text), Wants::EVERYTHING).expect("the count changes");
         assert!(self.peers.apply(node, &notice));
     }
 
@@ -202,7 +202,7 @@ fn qos_0_members_are_offered_only_qos_0() {
         ("a/b".parse::<Topic>().expect("a topic"), Wants { qos_0: true, qos_1_2: false });
     let (mut owners, mut peers) = ([0, 1].map(|_| OwnInterest::new(keys())), PeerInterest::new(keys(), 100));
     for (node, wants) in [(0, only_qos_0), (1, Wants::EVERYTHING), (0, only_qos_0)] {
-        let notice = owners[usize::from(node)].add(TENANT, &filter(GROUP), wants).expect("one more member");
+        let notice = owners[usize::from(node)].add(TENANT, &filter(GROUP), wants).expect("a new member");
         peers.apply(node, &notice);
     }
     let mut offered = Vec::new();

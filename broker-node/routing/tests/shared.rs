@@ -147,7 +147,7 @@ fn a_group_is_removed_with_its_last_member() {
     let mut shared = Shared::new(Strategy::RoundRobin, keys());
     let group = filter("$share/g/a");
     assert_eq!(shared.subscribe(&group, 1, 7), None);
-    assert_eq!(shared.subscribe(&group, 1, 8), Some(7), "a second time replaces the options");
+    assert_eq!(shared.subscribe(&group, 1, 8), Some(7), "resubscribing replaces the options");
     shared.subscribe(&group, 2, 0);
     assert!(shared.unsubscribe(&group, 1) && !shared.unsubscribe(&group, 1));
     assert!(!shared.unsubscribe(&filter("$share/h/a"), 2));

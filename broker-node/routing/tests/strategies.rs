@@ -146,7 +146,7 @@ fn publish(
     prop_assert!(!twice, "offered twice in one pass, or after a member accepted");
     prop_assert_eq!(groups, taken.len());
     for filter in naive.matching(topic) {
-        let group = naive.groups.get_mut(&filter).expect("it matched");
+        let group = naive.groups.get_mut(&filter).expect("the group exists");
         let available: BTreeSet<u32> = group.members.difference(&naive.declining).copied().collect();
         let Some(target) = taken.remove(&filter) else {
             prop_assert!(available.is_empty(), "{} got nothing", FILTERS[filter]);

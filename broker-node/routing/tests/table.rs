@@ -29,7 +29,7 @@ fn exact_and_wildcard_filters_match() {
     let mut table = Table::new(keys());
     for (target, text) in ["a/b", "a/+", "a/#", "#", "+/b", "+/+/c", "a", "/", "+/+"].into_iter().enumerate()
     {
-        assert_eq!(table.subscribe(&filter(text), u32::try_from(target).expect("few"), 0), None);
+        assert_eq!(table.subscribe(&filter(text), u32::try_from(target).expect("small"), 0), None);
     }
     let targets = |topic| matched(&table, topic).into_iter().map(|(target, _)| target).collect::<Vec<_>>();
     assert_eq!(targets("a/b"), [0, 1, 2, 3, 4, 8]);
@@ -43,7 +43,7 @@ fn exact_and_wildcard_filters_match() {
 fn reserved_topics_are_hidden_from_leading_wildcards() {
     let mut table = Table::new(keys());
     for (target, text) in ["#", "+/a", "+/#", "$SYS/#", "$SYS/+", "$SYS/a"].into_iter().enumerate() {
-        table.subscribe(&filter(text), u32::try_from(target).expect("few"), 0);
+        table.subscribe(&filter(text), u32::try_from(target).expect("small"), 0);
     }
     assert_eq!(matched(&table, "$SYS/a"), [(3, 0), (4, 0), (5, 0)]);
     assert_eq!(matched(&table, "$SYS"), [(3, 0)]);

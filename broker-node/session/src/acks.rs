@@ -16,8 +16,9 @@ pub struct PublishToken {
 }
 
 impl PublishToken {
-    /// The packet identifier, for QoS 2 on the control stream. A log that records it publishes the message
-    /// exactly once, whatever happens to this connection. Identifiers on a data stream end with that stream.
+    /// The packet identifier of a QoS 2 message on the control stream. A log that records it publishes the
+    /// message exactly once, whatever happens to this connection. Returns `None` on a data stream, whose
+    /// identifiers end with the stream.
     #[must_use]
     pub fn packet_id(&self) -> Option<PacketId> {
         self.packet_id
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn leaves_in_the_order_of_arrival() {
+    fn acknowledgements_are_sent_in_arrival_order() {
         let mut acks = Acks::default();
         let one = acks.owe(AckKind::PubAck, id(7));
         let two = acks.owe(AckKind::PubRec, id(5));
@@ -189,19 +190,19 @@ mod tests {
         acks.answer(one, ReasonCode::Success);
         acks.answer(three, ReasonCode::Success);
         assert_eq!(acks.next(), puback(6, ReasonCode::Success));
-        assert_eq!((acks.len(), acks.unfinished()), (0, 1), "5 waits for its PUBREL");
+        assert_eq!((acks.len(), acks.unfinished()), (0, 1), "identifier 5 awaits PUBREL");
     }
 
     #[test]
-    fn an_identifier_of_qos_2_is_taken_until_pubrel() {
+    fn a_qos_2_identifier_is_in_use_until_pubrel() {
         let mut acks = Acks::default();
         let token = acks.owe(AckKind::PubRec, id(1));
         assert!(acks.is_received(id(1)));
-        assert_eq!(acks.release(id(1)), Some(false), "PUBREC is still owed");
+        assert_eq!(acks.release(id(1)), Some(false), "PUBREC has not been sent yet");
         acks.answer(token, ReasonCode::Success);
         assert_eq!(acks.next(), pubrec(1, ReasonCode::Success));
         acks.owe_again(id(1));
-        assert_eq!(acks.unfinished(), 1, "it counts once");
+        assert_eq!(acks.unfinished(), 1, "a duplicate counts once");
         assert_eq!(acks.next(), pubrec(1, ReasonCode::Success));
         assert_eq!(acks.release(id(1)), Some(true));
         assert_eq!(acks.release(id(1)), None);

@@ -47,9 +47,9 @@ mod tests {
     }
 
     #[test]
-    fn learns_replaces_and_resolves() {
+    fn aliases_are_set_replaced_and_resolved() {
         let mut aliases = Aliases::default();
-        aliases.resolve(&mut publish("a", 2), 2).expect("learns");
+        aliases.resolve(&mut publish("a", 2), 2).expect("sets the alias");
         let mut short = publish("", 2);
         aliases.resolve(&mut short, 2).expect("resolves");
         assert_eq!(short.topic.as_str(), "a");
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_unknown_or_too_high() {
+    fn an_unknown_or_too_high_alias_is_rejected() {
         let mut aliases = Aliases::default();
         assert_eq!(aliases.resolve(&mut publish("", 1), 2), Err(Error::TopicAliasUnknown(1)));
         let expected = Error::TopicAliasInvalid { alias: 3, maximum: 2 };

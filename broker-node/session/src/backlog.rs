@@ -7,7 +7,7 @@ use crate::Message;
 
 /// The memory that a message needs in addition to its topic, properties and payload, in bytes.
 const MESSAGE_OVERHEAD: usize = size_of::<Message>() + 64;
-/// The memory that one place in a queue needs, in bytes, including spare capacity.
+/// The memory that one queue slot needs, in bytes, including spare capacity.
 const SLOT_SIZE: usize = 64;
 
 /// Counts the memory of the messages that are queued for connected clients. A message that is queued for

@@ -10,10 +10,10 @@ pub enum Error {
     #[error("malformed packet")]
     Decode(#[from] DecodeError),
     /// AUTH had no authentication method, or a different one from CONNECT.
-    #[error("AUTH has not the authentication method of CONNECT")]
+    #[error("AUTH must use the same authentication method as CONNECT")]
     AuthenticationMethod,
     /// A connected client failed to re-authenticate.
-    #[error("the client did not authenticate again")]
+    #[error("re-authentication failed")]
     NotAuthenticated(ReasonCode),
     /// The client did not authenticate in time.
     #[error("not authenticated within {0} ms")]
@@ -25,7 +25,7 @@ pub enum Error {
     #[error("no CONNECT within {0} ms")]
     ConnectTimeout(u64),
     /// The client received an early CONNACK, but did not send a topic that identifies it in time.
-    #[error("no topic within {0} ms that tells who it is")]
+    #[error("no PUBLISH or SUBSCRIBE identified the client within {0} ms")]
     NotIntroduced(u64),
     /// The client sent nothing for one and a half times its keep-alive.
     #[error("nothing received for {0} ms")]
@@ -34,13 +34,13 @@ pub enum Error {
     #[error("unexpected {0:?}")]
     Unexpected(PacketType),
     /// The client sent a packet on a data stream that is allowed only on the control stream.
-    #[error("{0:?} on a data stream")]
+    #[error("{0:?} is not allowed on a data stream")]
     NotOnDataStream(PacketType),
     /// The client sent more PUBLISH packets of QoS 1 and 2 than Receive Maximum allows.
     #[error("more than {0} unacknowledged PUBLISH packets")]
     ReceiveMaximumExceeded(u16),
     /// The client used a topic alias above Topic Alias Maximum.
-    #[error("topic alias {alias} is above {maximum}")]
+    #[error("topic alias {alias} exceeds the maximum of {maximum}")]
     TopicAliasInvalid {
         /// The alias in the PUBLISH.
         alias: u16,
@@ -66,7 +66,7 @@ pub enum Error {
     #[error("the payload is not UTF-8")]
     PayloadFormat,
     /// The client's PUBLISH carried a Subscription Identifier ([MQTT-3.3.4-6]).
-    #[error("PUBLISH from a client with a subscription identifier")]
+    #[error("PUBLISH from a client must not have a subscription identifier")]
     SubscriptionIdFromClient,
     /// The client's DISCONNECT set a session expiry interval, although its CONNECT had none.
     #[error("DISCONNECT sets a session expiry interval and CONNECT had none")]
@@ -80,7 +80,7 @@ pub enum Error {
         bytes: usize,
     },
     /// A mandatory response exceeds the client's Maximum Packet Size.
-    #[error("an answer of {size} bytes is larger than the client's Maximum Packet Size {maximum}")]
+    #[error("a response of {size} bytes exceeds the client's Maximum Packet Size of {maximum}")]
     ClientPacketSize {
         /// The size of the response in bytes.
         size: usize,

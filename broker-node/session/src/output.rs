@@ -18,8 +18,8 @@ pub enum Output {
     /// Accept or reject a client by calling [`Session::handle_admission`](crate::Session::handle_admission).
     /// Nothing more is read from the client until then.
     Connect(Box<ConnectRequest>),
-    /// Follows [`Admission::Introduce`], with the topic of the client's first PUBLISH or the first filter of
-    /// its first SUBSCRIBE. Use it to accept or reject the client, and call
+    /// Follows [`AdmissionDecision::EarlyConnAck`], with the topic of the client's first PUBLISH or the first
+    /// filter of its first SUBSCRIBE. Use it to accept or reject the client, and call
     /// [`Session::handle_admission`](crate::Session::handle_admission) again.
     Introduced(String),
     /// Route a message. If there is a token (QoS 1 and 2), call
@@ -43,8 +43,8 @@ pub enum Output {
         /// filter.
         filters: Vec<(TopicFilter, SubscriptionTerms)>,
     },
-    /// Remove subscriptions and call [`Session::handle_unsubscribed`](crate::Session::handle_unsubscribed) with a
-    /// reason code for each filter.
+    /// Remove subscriptions and call [`Session::handle_unsubscribed`](crate::Session::handle_unsubscribed)
+    /// with a reason code for each filter.
     Unsubscribe {
         /// The stream on which the request arrived.
         stream: StreamId,
@@ -135,7 +135,7 @@ pub enum AuthenticationAnswer {
     /// The exchange continues, and this challenge is sent to the client.
     Continue(Bytes),
     /// The client is authenticated. The data is sent in CONNACK, or in the AUTH that ends the exchange. If
-    /// CONNACK has not been sent yet, [`Output::Connect`] follows.
+    /// CONNACK has not been sent yet, [`SessionOutput::Connect`] follows.
     Success(Option<Bytes>),
     /// Authentication failed. The reason is sent in CONNACK or DISCONNECT.
     Failure(ReasonCode),
@@ -146,11 +146,11 @@ pub enum AuthenticationAnswer {
 pub enum Admission {
     /// Accept the client.
     Accept(Accept),
-    /// Send a successful CONNACK, and wait for the topic that identifies the client ([`Output::Introduced`]).
-    /// Until then, the client has no session and no will. CONNACK reports that no session is present, so the
-    /// driver must end any earlier one.
+    /// Send a successful CONNACK, and wait for the topic that identifies the client
+    /// ([`SessionOutput::FirstTopic`]). Until then, the client has no session and no will. CONNACK reports
+    /// that no session is present, so the driver must end any earlier one.
     Introduce {
-        /// See [`Accept::client_id`].
+        /// See [`AcceptOptions::client_id`].
         client_id: Option<ClientId>,
     },
     /// Reject the client and close the connection.
@@ -183,10 +183,10 @@ pub struct Accept {
 /// How a connection ended.
 #[derive(Debug)]
 pub struct CloseReason {
-    /// Who ended it and why.
+    /// The side that ended the connection, and the reason.
     pub cause: Cause,
     /// The will, if it must be published. Its age counts from the end of the connection. After
-    /// [`Cause::Cut`], the driver decides whether to publish it.
+    /// [`CloseCause::Cut`], the driver decides whether to publish it.
     pub will: Option<Arc<Message>>,
     /// The delay in seconds before the will is due, unless the session is resumed ([MQTT-3.1.3-9]) or ends
     /// (section 3.1.3.2.2) first. Never exceeds the session expiry interval.
@@ -198,7 +198,7 @@ pub struct CloseReason {
     pub transferable: Vec<Delivery>,
 }
 
-/// Who ended a session and why.
+/// The side that ended a session, and the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The client sent DISCONNECT with this reason.

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_at_once_and_then_the_rate() {
+    fn a_one_second_burst_is_allowed_before_the_rate_applies() {
         let (mut rate, now) = (Rate::default(), Tick(5_000));
         for _ in 0..10 {
             rate.charge(now, 1, Some(10));
@@ -55,11 +55,11 @@ mod tests {
         assert_eq!(rate.paused_until(now), Some(Tick(5_100)));
         assert_eq!(rate.paused_until(Tick(5_100)), None);
         rate.charge(Tick(60_000), 1, Some(10));
-        assert_eq!(rate.paused_until(Tick(60_000)), None, "what was long ago is forgotten");
+        assert_eq!(rate.paused_until(Tick(60_000)), None, "old charges have expired");
     }
 
     #[test]
-    fn who_is_refused_is_not_charged() {
+    fn a_rejected_unit_is_not_charged() {
         let (mut rate, now) = (Rate::default(), Tick(5_000));
         let admitted = (0..100).filter(|_| rate.admits(now, Some(2))).count();
         assert_eq!(admitted, 3);
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_nobody_waits() {
+    fn charges_without_a_limit_never_pause() {
         let mut rate = Rate::default();
         rate.charge(Tick(0), u64::MAX, None);
         assert_eq!(rate.paused_until(Tick(0)), None);

@@ -10,10 +10,10 @@ use crate::outbound::{Offered, Queue};
 use crate::{Config, Delivery, Tick};
 
 /// The Session State (MQTT 5.0 section 4.1) of an offline client. [`CloseReason`](crate::CloseReason) returns
-/// it, and [`Accept`](crate::Accept) takes it back when the client reconnects.
+/// it, and [`AcceptOptions`](crate::AcceptOptions) takes it back when the client reconnects.
 ///
-/// It converts to and from a [`KeptSession`] for storage or for transfer to another node. It does not include
-/// the subscription terms, which the router holds, as for any other session.
+/// It converts to and from a [`SessionSnapshot`] for storage or for transfer to another node. It does not
+/// include the subscription terms, which the router holds, as for any other session.
 #[derive(Debug, Default)]
 pub struct SessionState {
     pub(crate) expiry_s: u32,

@@ -1,7 +1,7 @@
 //! Black-box tests of the wire format: values round-trip on any machine, and invalid input is rejected.
 
 #[path = "../../../mqtt/tests/codec/generate.rs"]
-#[expect(dead_code, reason = "the codec's own tests use all of it")]
+#[expect(dead_code, reason = "shared with the codec's tests, which use every generator")]
 mod generate;
 mod values;
 
@@ -30,14 +30,14 @@ fn encoded(encode: impl FnOnce(&mut BytesMut)) -> Bytes {
 
 /// Decodes the whole of `bytes`.
 fn decoded<T>(mut bytes: Bytes, decode: impl FnOnce(&mut Bytes) -> Result<T, WireError>) -> T {
-    let value = decode(&mut bytes).expect("it was encoded");
+    let value = decode(&mut bytes).expect("encoded bytes decode");
     assert!(bytes.is_empty(), "{} bytes are left", bytes.len());
     value
 }
 
 fn message(expiry_s: Option<u32>) -> Message {
-    let user = ForwardedProperty::User("k".parse().expect("a text"), "v".parse().expect("a text"));
-    let forwarded = Forwarded::new([user]).expect("once");
+    let user = ForwardedProperty::User("k".parse().expect("text"), "v".parse().expect("text"));
+    let forwarded = Forwarded::new([user]).expect("valid");
     let publish = Publish {
         dup: true,
         qos: QoS::AtLeastOnce,
@@ -110,7 +110,7 @@ fn version_1_is_fixed() {
 }
 
 #[test]
-fn a_position_stays_with_its_log() {
+fn a_log_position_is_not_encoded() {
     let delivery = session().queued.remove(0);
     let stored = delivery.clone().stored(7);
     assert_eq!((delivery.position(), stored.position()), (None, Some(7)));
@@ -121,7 +121,7 @@ fn a_position_stays_with_its_log() {
 }
 
 #[test]
-fn a_message_is_as_old_elsewhere() {
+fn a_message_keeps_its_age_on_another_machine() {
     let mut bytes = encoded(|out| message(Some(100)).encode(EPOCH, out));
     let received_ms = EPOCH.0 + 0x1234;
     // Machines that started long before, just before and long after the message was received.
@@ -146,7 +146,7 @@ fn no_payload_is_copied() {
 }
 
 #[test]
-fn each_fault_is_told() {
+fn each_invalid_encoding_returns_its_error() {
     let table: &[(&[u8], WireError)] = &[
         (b"\x02", WireError::Version(2)),
         (b"\x01\x10", WireError::Flags),
@@ -161,7 +161,7 @@ fn each_fault_is_told() {
     ];
     for (bytes, error) in table {
         let found = Message::decode(&mut Bytes::from_static(bytes), EPOCH);
-        assert_eq!(found.expect_err("a fault"), *error, "{bytes:02x?}");
+        assert_eq!(found.expect_err("an error"), *error, "{bytes:02x?}");
     }
     let table: &[(&[u8], WireError)] = &[
         (b"\x01\x30\0\0", WireError::Flags),
@@ -174,7 +174,7 @@ fn each_fault_is_told() {
 }
 
 #[test]
-fn a_session_that_cannot_be_is_refused() {
+fn an_inconsistent_session_is_rejected() {
     let at_most_once = &b"\0\0\0\0\0\0\0\0\0\0\0\0\x01t\0\0"[..];
     let table = [
         // Filters and received identifiers that are duplicated or out of order.
@@ -198,7 +198,7 @@ fn a_session_that_cannot_be_is_refused() {
 }
 
 #[test]
-fn every_cut_is_noticed() {
+fn every_truncation_is_detected() {
     let bytes = encoded(|out| session().encode(EPOCH, out));
     for len in 0..bytes.len() {
         let cut = KeptSession::decode(&mut bytes.slice(..len), EPOCH);
@@ -222,7 +222,7 @@ fn check_canonical<T: Debug>(
 
 proptest! {
     #[test]
-    fn messages_survive(message in values::message(), epoch in 0..1_u64 << 42, there in 0..1_u64 << 42) {
+    fn messages_round_trip(message in values::message(), epoch in 0..1_u64 << 42, there in 0..1_u64 << 42) {
         let bytes = encoded(|out| message.encode(Epoch(epoch), out));
         prop_assert_eq!(bytes.len(), message.encoded_len());
         prop_assert_eq!(&decoded(bytes.clone(), |from| Message::decode(from, Epoch(epoch))), &*message);
@@ -231,13 +231,13 @@ proptest! {
     }
 
     #[test]
-    fn sessions_survive(session in values::session()) {
+    fn sessions_round_trip(session in values::session()) {
         let bytes = encoded(|out| session.encode(EPOCH, out));
         prop_assert_eq!(decoded(bytes, |from| KeptSession::decode(from, EPOCH)), session);
     }
 
     #[test]
-    fn changed_bytes_are_refused_or_mean_something(
+    fn mutated_bytes_are_rejected_or_canonical(
         session in values::session(),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {

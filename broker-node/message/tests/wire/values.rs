@@ -37,7 +37,7 @@ fn delivery() -> impl Strategy<Value = Delivery> {
             1 => Delivery::shared(&message, &terms, 7),
             _ => Delivery::new(&message, &terms, false),
         };
-        let mut delivery = delivery.expect("it is not the client's own");
+        let mut delivery = delivery.expect("No Local does not apply");
         more.iter().for_each(|terms| delivery.join(terms, false));
         delivery
     })

@@ -6,7 +6,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::strategy::{Draw, Strategy, scale};
 
-/// The groups that share one topic filter, keyed by [`Group::id`].
+/// The groups that share one topic filter, keyed by [`SharedGroup::id`].
 pub(crate) type Groups = BTreeMap<u64, Group>;
 
 /// A shared subscription and its *owners*: the broker nodes that have members of it.
@@ -22,7 +22,7 @@ pub struct Group {
 
 struct Owner {
     node: u8,
-    /// Never [`Members::NONE`].
+    /// Never [`MemberCounts::NONE`].
     members: Members,
     /// Set when the node starts a resync, and cleared when it announces the group again.
     is_stale: bool,
@@ -47,7 +47,7 @@ impl Members {
     }
 }
 
-/// The wire format, which must be the same on every node, like that of [`Wants`](super::Wants).
+/// The wire format, which must be the same on every node, like that of [`QosClasses`](super::QosClasses).
 impl From<Members> for u32 {
     fn from(members: Members) -> u32 {
         u32::from(members.all) | u32::from(members.qos_0) << 16
@@ -61,7 +61,7 @@ impl From<u32> for Members {
     }
 }
 
-/// 2^64 divided by the golden ratio. Any number of its consecutive multiples, modulo 2^64, are evenly spread.
+/// 2^64 divided by the golden ratio. Its consecutive multiples are spread evenly modulo 2^64.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl Group {
@@ -76,7 +76,7 @@ impl Group {
     }
 
     /// Returns the owners that have members for this QoS, in the order in which to offer them a message
-    /// published on the local node `own`.
+    /// published on `local_node`.
     ///
     /// The strategy selects the first owner, and the others follow in cyclic order. `number` maps a local
     /// node index to a cluster-wide node number.
@@ -177,7 +177,7 @@ impl Group {
         }
     }
 
-    /// Returns whether `node` was marked stale and has not been [set](Group::set) since.
+    /// Returns whether `node` was marked stale and has not been [set](SharedGroup::set) since.
     pub(crate) fn is_stale(&self, node: u8) -> bool {
         self.position(node).is_ok_and(|index| self.owners[index].is_stale)
     }

@@ -38,8 +38,8 @@ impl<V> FilterIndex<V> {
 
     /// Returns the value for `key`, inserting the default if it is missing.
     ///
-    /// Returns `None` if the insertion would exceed [`TENANTS_MAX`] or [`SHAPES_MAX`]. [`Shape::ANY`] does
-    /// not count towards the shape limit.
+    /// Returns `None` if the insertion would exceed [`TENANTS_MAX`] or [`SHAPES_MAX`]. [`FilterShape::ANY`]
+    /// does not count towards the shape limit.
     pub(crate) fn entry(&mut self, key: FilterKey) -> Option<&mut V>
     where
         V: Default,

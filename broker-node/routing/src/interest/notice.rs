@@ -15,7 +15,7 @@ pub struct Wants {
 /// A change in one broker node's interest, sent to its peers.
 ///
 /// A peer must apply all of a node's notices in order. The checksum
-/// [`OwnInterest::sum`](super::OwnInterest::sum) detects a missed notice.
+/// [`OwnInterest::checksum`](super::OwnInterest::checksum) detects a missed notice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// A change in the non-shared subscriptions to a filter.
@@ -24,16 +24,16 @@ pub enum Notice {
         key: FilterKey,
         /// The QoS classes that the node needed before the change.
         was: Wants,
-        /// The QoS classes that it needs now. [`Wants::NOTHING`] withdraws the filter.
+        /// The QoS classes that it needs now. [`QosClasses::NOTHING`] withdraws the filter.
         wants: Wants,
     },
     /// A change in the membership of a shared subscription.
     Group {
         /// The filter without its shared subscription prefix.
         key: FilterKey,
-        /// [`Group::id`](super::Group::id).
+        /// [`SharedGroup::id`](super::SharedGroup::id).
         group: u64,
-        /// The node's encoded [`Members`](super::Members) before the change.
+        /// The node's encoded [`MemberCounts`](super::MemberCounts) before the change.
         was: u32,
         /// The node's encoded members now. Zero means that the node is no longer an owner.
         members: u32,

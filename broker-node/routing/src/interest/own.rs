@@ -88,7 +88,7 @@ impl OwnInterest {
     }
 
     /// Returns the checksum of the announced interest. A peer that has applied all notices computes the same
-    /// value in [`PeerInterest::sum`](super::PeerInterest::sum).
+    /// value in [`PeerInterest::checksum`](super::PeerInterest::checksum).
     #[must_use]
     pub fn sum(&self) -> u64 {
         self.sum

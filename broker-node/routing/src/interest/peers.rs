@@ -13,17 +13,18 @@ use crate::hash::{HashKeys, shrink_if_sparse};
 
 /// The interest that the other broker nodes have announced.
 ///
-/// The caller assigns each node an index, which it may reuse after [`PeerInterest::forget`]. When a link is
-/// established, or when [`PeerInterest::sum`] shows that notices were lost, the peer resyncs:
+/// The caller assigns each node an index, which it may reuse after [`PeerInterest::remove_node`]. When a link
+/// is established, or when [`PeerInterest::checksum`] shows that notices were lost, the peer resyncs:
 ///
-/// 1. Call [`begin`](PeerInterest::begin). The peer now receives every message.
-/// 2. Call [`apply`](PeerInterest::apply) for each [`Notice`] from
-///    [`OwnInterest::all`](super::OwnInterest::all).
-/// 3. Call [`complete`](PeerInterest::complete). The peer now receives only the messages that it needs.
+/// 1. Call [`begin_resync`](PeerInterest::begin_resync). The peer now receives every message.
+/// 2. Call [`apply`](PeerInterest::apply) for each [`InterestNotice`] from
+///    [`OwnInterest::snapshot`](super::OwnInterest::snapshot).
+/// 3. Call [`complete_resync`](PeerInterest::complete_resync). The peer now receives only the messages that
+///    it needs.
 /// 4. Call [`apply`](PeerInterest::apply) for each later notice.
 ///
-/// The local node also has an index. Apply its [group notices](Notice::Group) like a peer's, so that its
-/// members take part in owner selection. Do not apply its other notices.
+/// The local node also has an index. Apply its [group notices](InterestNotice::Group) like a peer's, so
+/// that its members take part in owner selection. Do not apply its other notices.
 pub struct PeerInterest {
     /// For each filter, the id in `sets` of the nodes that need it.
     filters: FilterIndex<u32>,
@@ -34,7 +35,7 @@ pub struct PeerInterest {
     /// Indexed by node.
     peers: Vec<Peer>,
     /// Counts of the filters that exceed a limit, by tenant and node. `filters` holds their union under
-    /// [`Shape::ANY`].
+    /// [`FilterShape::ANY`].
     overflow: HashMap<(u64, u8), QosCounts, RandomState>,
     announced_max: usize,
 }
@@ -87,14 +88,14 @@ impl PeerInterest {
     }
 
     /// Returns the checksum of the interest announced by `node`, for comparison with its
-    /// [`OwnInterest::sum`](super::OwnInterest::sum).
+    /// [`OwnInterest::checksum`](super::OwnInterest::checksum).
     #[must_use]
     pub fn sum(&self, node: u8) -> u64 {
         self.peers[usize::from(node)].sum
     }
 
-    /// Starts a resync of `node`. Until [`complete`](PeerInterest::complete), the node receives every message
-    /// and remains an owner of its groups.
+    /// Starts a resync of `node`. Until [`complete_resync`](PeerInterest::complete_resync), the node receives
+    /// every message and remains an owner of its groups.
     pub fn begin(&mut self, node: u8) {
         self.forget_filters(node);
         self.groups.retain(|groups| {
@@ -254,7 +255,7 @@ mod tests {
             for number in (0..1_000_000).skip(node.into()).step_by(3) {
                 let filter = format!("fleet/{}/pump-{number}/command", number % 100);
                 let notice = own.add(1, &filter.parse().expect("a filter"), Wants::EVERYTHING);
-                assert!(peers.apply(node, &notice.expect("it is new")));
+                assert!(peers.apply(node, &notice.expect("the filter is new")));
             }
         }
         let announced: usize = peers.peers.iter().map(|peer| peer.filters).sum();

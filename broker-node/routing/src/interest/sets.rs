@@ -168,7 +168,7 @@ mod tests {
         }
         sets.change(&mut filters[0], 64, Wants::NOTHING);
         assert_eq!(sets.len(), 2);
-        let ids = sets.forget(64).expect("it was in one");
+        let ids = sets.forget(64).expect("node 64 is in a set");
         filters.iter_mut().for_each(|set| *set = ids[*set as usize]);
         assert_eq!((sets.len(), filters, sets.forget(64)), (1, [filters[0]; 100], None));
         let mut nodes = Vec::new();

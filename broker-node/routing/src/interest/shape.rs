@@ -1,7 +1,7 @@
 use revoq_mqtt::{Level, Topic, TopicFilter};
 use siphasher::sip::SipHasher13;
 
-/// Maximum number of levels that fit in a [`Shape`]. A longer filter is announced as its first levels
+/// Maximum number of levels that fit in a [`FilterShape`]. A longer filter is announced as its first levels
 /// followed by `#`.
 const LEVELS_MAX: usize = 30;
 
@@ -10,8 +10,8 @@ const LEVELS_MAX: usize = 30;
 ///
 /// A shape is encoded as one integer, which peers exchange. Bit 0 is set if the filter ends with `#`. Each
 /// following bit represents one level, starting with the first, and is set for `+`. The highest set bit is an
-/// end marker, not a level. A value without an end marker decodes as [`Shape::ANY`], so every integer is
-/// valid.
+/// end marker, not a level. A value without an end marker decodes as [`FilterShape::ANY`], so every integer
+/// is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Shape(u32);
 
@@ -47,7 +47,7 @@ impl Shape {
     }
 
     /// Returns the number of levels before `#`, and a bit mask of the `+` levels. Must not be called on
-    /// [`Shape::ANY`].
+    /// [`FilterShape::ANY`].
     fn levels(self) -> (usize, u32) {
         let marked = self.0 >> 1;
         let end = marked.ilog2();

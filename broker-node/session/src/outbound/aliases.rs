@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use revoq_mqtt::{Topic, TopicAlias};
 
-/// Assigns the aliases that the client allows to the first topics sent. They are never reassigned during the
-/// connection.
+/// Assigns aliases to the first topics sent, up to the client's maximum. Aliases are never reassigned during
+/// the connection.
 #[derive(Debug, Default)]
 pub(crate) struct Aliases {
     topics: HashMap<Topic, TopicAlias>,
@@ -28,7 +28,7 @@ impl Aliases {
         }
     }
 
-    /// Records that the alias from [`Aliases::find`] was sent to the client.
+    /// Records that the alias from [`OutboundAliases::find`] was sent to the client.
     pub(crate) fn learn(&mut self, topic: &Topic) {
         if let Some(alias) = self.next() {
             self.topics.insert(topic.detached(), alias);

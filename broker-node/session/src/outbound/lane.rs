@@ -17,8 +17,8 @@ pub(crate) struct Lane {
     /// connection.
     pub(super) aliases: Aliases,
     pub(crate) queue: Queue,
-    /// The bytes of responses appended since the buffer was last seen empty. This is the buffering that the
-    /// client itself causes.
+    /// The bytes of responses appended since the buffer was last seen empty. Unlike messages, responses are
+    /// output that the client itself causes.
     pub(super) answer_bytes: usize,
     /// The stream's in-flight count, held here while another stream is current.
     pub(super) flight: Flight,

@@ -70,7 +70,7 @@ impl Outbound {
         self.lane.queue.would_take(delivery, config)
     }
 
-    /// Whether [`Outbound::name`] has work to do that the driver cannot otherwise know about.
+    /// Whether [`OutboundState::reserve_ids`] must be called, although the driver has reported no new event.
     #[inline]
     pub(crate) fn is_due(&self) -> bool {
         self.log.as_ref().is_some_and(|log| log.is_due)

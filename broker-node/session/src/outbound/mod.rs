@@ -39,7 +39,7 @@ pub struct Counters {
 
 #[derive(Debug)]
 pub(crate) struct Outbound {
-    /// The state of the current stream: the control stream, unless [`Outbound::swap`] has replaced it.
+    /// The state of the current stream: the control stream, unless [`OutboundState::swap`] has replaced it.
     lane: Lane,
     version: Version,
     /// The client's Maximum Packet Size.
@@ -76,7 +76,8 @@ impl Outbound {
     }
 
     /// Enables deliveries with the given window size and number of topic aliases, and resumes the in-flight
-    /// and queued messages of an earlier connection. With `keeps`, messages also outlive this connection.
+    /// and queued messages of an earlier connection. With `is_persistent`, messages also outlive this
+    /// connection.
     pub(crate) fn admit(
         &mut self,
         in_flight: Vec<InFlight>,
@@ -113,10 +114,10 @@ impl Outbound {
         self.window.share();
     }
 
-    /// Swaps the current stream with `lane`.
+    /// Swaps the current stream with `other`.
     pub(crate) fn swap(&mut self, lane: &mut Lane) {
         std::mem::swap(&mut self.lane, lane);
-        // Each lane that is not current holds its own in-flight count.
+        // Each stream that is not current holds its own in-flight count.
         self.window.swap(&mut self.lane.flight);
         std::mem::swap(&mut self.lane.flight, &mut lane.flight);
     }
@@ -144,7 +145,7 @@ impl Outbound {
         &mut self.lane.buffer
     }
 
-    /// The memory of the current stream's queue, as in [`Queue::memory`].
+    /// The memory of the current stream's queue, as in [`OutboundQueue::memory`].
     #[inline]
     pub(crate) fn queue_memory(&self) -> usize {
         self.lane.queue.memory()
@@ -161,7 +162,7 @@ impl Outbound {
         self.lane.buffer = bytes;
     }
 
-    /// Removes and returns the queued messages that `may_have` rejects.
+    /// Removes and returns the queued messages for which `is_allowed` returns false.
     pub(crate) fn withdraw(&mut self, may_have: &dyn Fn(&Delivery) -> bool) -> Vec<Delivery> {
         if self.lane.queue.len() == 0 {
             return Vec::new();
@@ -399,7 +400,7 @@ impl Outbound {
         let packet = shown.message().packet_again(self.version, shown.qos(), shown.retain());
         if !packet.is_some_and(|packet| self.write(&packet, Some(packet_id), expiry_s, &shown)) {
             self.counters.dropped_too_large += 1;
-            let awaited = self.window.awaited(packet_id).expect("it is in flight");
+            let awaited = self.window.awaited(packet_id).expect("a retransmitted packet is in flight");
             self.end(packet_id, awaited);
         }
     }

@@ -23,7 +23,7 @@ pub(crate) struct Queue {
     exactly_once: Option<Box<ExactlyOnce>>,
     usage: Usage,
     next: u64,
-    /// Whether a QoS 1 or 2 message may have an expiry interval. Spares a full queue the search.
+    /// Whether a QoS 1 or 2 message may have an expiry interval. If not, a full queue skips the expiry scan.
     may_expire: bool,
 }
 
@@ -114,7 +114,7 @@ impl Queue {
         }
     }
 
-    /// Undoes [`Queue::charge_to`].
+    /// Undoes [`OutboundQueue::charge_to`].
     pub(crate) fn release(&mut self) {
         if let Some(backlog) = self.usage.backlog.take() {
             self.deliveries().for_each(|delivery| backlog.release(delivery.message()));
@@ -193,8 +193,8 @@ impl Queue {
         Offered::Queued { dropped }
     }
 
-    /// Removes the messages that `may_have` rejects, and returns them in order with their reserved
-    /// identifiers.
+    /// Removes the messages for which `is_allowed` returns false, and returns them in order with their
+    /// reserved identifiers.
     pub(crate) fn withdraw(
         &mut self,
         may_have: &dyn Fn(&Delivery) -> bool,
@@ -280,8 +280,8 @@ impl Queue {
     }
 
     /// Removes the oldest message that may be sent now, and returns it with its reserved packet identifier.
-    /// `knows` reports whether the log has recorded an identifier. Until it has, a stored QoS 2 message stays
-    /// queued and blocks the QoS 2 messages after it.
+    /// `is_confirmed` reports whether the log has recorded an identifier. Until it has, a stored QoS 2
+    /// message stays queued and blocks the QoS 2 messages after it.
     #[inline]
     pub(crate) fn pop(
         &mut self,
@@ -325,8 +325,8 @@ impl Queue {
         Some((delivery, None))
     }
 
-    /// Checks both limits. An empty queue accepts any message, or one larger than the limit could never be
-    /// sent.
+    /// Checks both limits. An empty queue accepts any message. Otherwise, a message larger than the limit
+    /// could never be sent.
     fn has_room(&self, size: usize, config: &Config) -> bool {
         self.len() == 0
             || (self.len() < config.queue_max

@@ -20,8 +20,8 @@ const AHEAD_MAX: u16 = 64;
 
 /// The event that a packet identifier is waiting for.
 ///
-/// A stored QoS 2 message passes through `Name`, `Turn`, `PubRec`, `Receipt` and `Completion`. Any other
-/// QoS 2 message passes through `PubRec` and `PubComp`.
+/// A stored QoS 2 message passes through `IdLogged`, `QueueTurn`, `PubRec`, `PubRecLogged` and
+/// `ReportedPubComp`. Any other QoS 2 message passes through `PubRec` and `PubComp`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaited {
     /// A QoS 1 PUBLISH was sent.
@@ -70,7 +70,7 @@ impl Awaited {
 ///
 /// Streams share the identifiers, so that one stream can take over the in-flight messages of another. Each
 /// stream has its own quota, and a packet can be acknowledged only on the stream that sent it. All methods
-/// operate on the current stream, which [`Window::swap`] selects.
+/// operate on the current stream, which [`SendWindow::swap`] selects.
 #[derive(Debug, Default)]
 pub(crate) struct Window {
     slots: Vec<Option<Awaited>>,
@@ -150,7 +150,7 @@ impl Window {
         self.size_max = self.size_max.min(SHARED_SIZE_MAX);
     }
 
-    /// Swaps the current stream with `flight`.
+    /// Swaps the current stream with `in_flight`.
     pub(crate) fn swap(&mut self, flight: &mut Flight) {
         std::mem::swap(&mut self.flight, flight);
     }
@@ -164,7 +164,7 @@ impl Window {
                 // The next packet is PUBREL, which is sent on the control stream.
                 self.flight.packets += 1;
             } else if let Some(Some(kept)) = self.kept.get(at) {
-                unsent.push((kept.sequence, identifier(at).expect("it has one")));
+                unsent.push((kept.sequence, identifier(at).expect("every slot has an identifier")));
             }
         }
         unsent.sort_unstable_by_key(|(sequence, _)| *sequence);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn hands_out_identifiers_up_to_its_size() {
+    fn identifiers_are_allocated_up_to_the_window_size() {
         let mut window = window(2);
         let one = window.send(Awaited::PubAck).expect("open");
         let two = window.send(Awaited::PubAck).expect("open");
@@ -412,11 +412,11 @@ mod tests {
             let fresh = window.send(Awaited::PubAck).expect("open");
             assert!(fresh.get() > 2 && window.acknowledge(fresh, Awaited::PubAck));
         }
-        assert_eq!(window.send(Awaited::PubAck), Some(two), "the one that is free for longest");
+        assert_eq!(window.send(Awaited::PubAck), Some(two), "the oldest free identifier is reused");
     }
 
     #[test]
-    fn an_identifier_rests_before_it_is_used_again() {
+    fn an_identifier_is_not_reused_immediately() {
         let mut window = window(1);
         let mut used = Vec::new();
         for _ in 0..20 {
@@ -437,14 +437,14 @@ mod tests {
         assert_eq!(window.send(Awaited::PubAck), None);
         let last = PacketId::new(u16::MAX).expect("not zero");
         assert!(window.acknowledge(last, Awaited::PubAck));
-        assert_eq!(window.send(Awaited::PubAck), Some(last), "no other is left");
+        assert_eq!(window.send(Awaited::PubAck), Some(last), "no other identifier is free");
     }
 
     #[test]
-    fn an_identifier_of_qos_2_is_free_after_pubcomp() {
+    fn a_qos_2_identifier_is_freed_by_pubcomp() {
         let mut window = window(1);
         let one = window.send(Awaited::PubRec).expect("open");
-        assert!(!window.acknowledge(one, Awaited::PubComp), "not yet");
+        assert!(!window.acknowledge(one, Awaited::PubComp), "PUBREC must come first");
         assert!(window.received(one));
         assert!(!window.received(one), "only once");
         assert_eq!((window.awaited(one), window.is_open()), (Some(Awaited::PubComp), false));
@@ -460,16 +460,16 @@ mod tests {
     }
 
     #[test]
-    fn each_stream_has_its_quota_and_its_acknowledgements() {
+    fn quotas_and_acknowledgements_are_per_stream() {
         let (mut window, mut other) = (window(2), Flight::of(StreamId(1)));
         window.share();
         let one = window.send(Awaited::PubAck).expect("open");
         window.swap(&mut other);
         let two = window.send(Awaited::PubAck).expect("open");
         let three = window.send(Awaited::PubRec).expect("open");
-        assert_eq!((one.get(), two.get(), three.get()), (1, 2, 3), "no identifier is there twice");
-        assert!(!window.is_open(), "two are in flight here");
-        assert!(!window.acknowledge(one, Awaited::PubAck), "it was sent on another stream");
+        assert_eq!((one.get(), two.get(), three.get()), (1, 2, 3), "identifiers are unique across streams");
+        assert!(!window.is_open(), "two packets are in flight on this stream");
+        assert!(!window.acknowledge(one, Awaited::PubAck), "the packet was sent on another stream");
         window.swap(&mut other);
         assert!(window.is_open() && !window.received(three));
         assert!(window.acknowledge(one, Awaited::PubAck));

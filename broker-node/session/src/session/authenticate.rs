@@ -176,7 +176,7 @@ impl Connected {
 }
 
 impl Session {
-    /// Handles the driver's response to [`Output::Authenticate`].
+    /// Handles the driver's response to [`SessionOutput::Authenticate`].
     pub fn handle_authentication(&mut self, now: Tick, answer: AuthenticationAnswer) {
         if !matches!(self.state, State::Authenticating(_)) {
             return self.connected(now, |connected, core| connected.authenticate(core, answer));

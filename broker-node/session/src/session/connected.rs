@@ -24,7 +24,7 @@ pub(super) struct Connected {
     /// One and a half times the keep-alive ([MQTT-3.1.2-22]), or 0 for none.
     pub(super) keepalive_ms: u64,
     pub(super) problem_information: bool,
-    /// The granted interval. DISCONNECT may change it if `is_to_last` is set.
+    /// The granted interval. DISCONNECT may change it if `is_expiry_requested` is set.
     pub(super) session_expiry_s: u32,
     /// Whether CONNECT requested a nonzero session expiry interval.
     pub(super) is_to_last: bool,

@@ -76,7 +76,7 @@ impl Introduction {
                 }
                 Err(Cause::Refused(reason))
             }
-            _ => Err(Cause::Failed(Error::Driver("let a client in that has not told who it is"))),
+            _ => Err(Cause::Failed(Error::Driver("accepted a client before its first topic"))),
         }
     }
 

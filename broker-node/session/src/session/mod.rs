@@ -27,7 +27,7 @@ use connected::Connected;
 use introduction::Introduction;
 pub use streams::DATA_STREAMS_MAX;
 
-/// The maximum number of outputs from one call to `handle_bytes`. The contract makes the driver call again.
+/// The maximum number of outputs from one call to `handle_bytes`. The driver calls again for the rest.
 const OUTPUTS_MAX: usize = 64;
 /// The capacity to which `outputs` shrinks when it is empty.
 const OUTPUTS_KEPT: usize = 8;
@@ -41,13 +41,13 @@ const OUTPUTS_KEPT: usize = 8;
 ///        │ no CONNECT in time,        │ Refuse / CONNACK         │ DISCONNECT, fault, keep-alive,
 ///        │ other packet, fault        │ cut, end of stream       │ cut, end of stream, full queue
 ///        ▼                            ▼                          ▼
-///        └───────────────────────▶ Closed ◀──────────────────────┘   Output::Closed, once
+///        └───────────────────────▶ Closed ◀──────────────────────┘   SessionOutput::Closed, once
 /// ```
 ///
 /// A CONNECT with an authentication method first leads to `Authenticating`, where AUTH packets are exchanged,
 /// and then to `AwaitingAdmission` or `Closed`. A client that presents no credentials can be sent an early
-/// CONNACK with [`Admission::Introduce`](crate::Admission::Introduce). It is then in the `Introducing` state,
-/// and the driver accepts or rejects it once its first topic is known.
+/// CONNACK with [`AdmissionDecision::EarlyConnAck`](crate::AdmissionDecision::EarlyConnAck). It is then in
+/// the `AwaitingFirstTopic` state, and the driver accepts or rejects it once its first topic is known.
 ///
 /// # Contract
 ///
@@ -55,8 +55,8 @@ const OUTPUTS_KEPT: usize = 8;
 /// `handle_*` methods, with a time that never decreases. After one or more such calls, it drains the session
 /// in this order:
 ///
-/// 1. Call [`poll_output`](Session::poll_output) until it returns `None`, and carry out each [`Output`].
-///    Responses may be given immediately or later.
+/// 1. Call [`poll_output`](Session::poll_output) until it returns `None`, and carry out each
+///    [`SessionOutput`]. Responses may be given immediately or later.
 /// 2. Call [`handle_bytes`](Session::handle_bytes) again with the same buffer and return to step 1, until a
 ///    round produces no output. A response may have unblocked the next packet.
 /// 3. Take the [`write_buffer`](Session::write_buffer) once all bytes taken earlier are written. Take all of
@@ -73,7 +73,7 @@ const OUTPUTS_KEPT: usize = 8;
 /// session.
 ///
 /// The driver reads the socket only while [`wants_bytes`](Session::wants_bytes) returns true, which applies
-/// back-pressure to the client. After [`Output::Closed`], all input is ignored.
+/// back-pressure to the client. After [`SessionOutput::Closed`], all input is ignored.
 ///
 /// # Stored messages
 ///
@@ -85,29 +85,30 @@ const OUTPUTS_KEPT: usize = 8;
 /// can resume the session at any point and the client still receives each message exactly once:
 ///
 /// ```text
-///  queued ──▶ Output::Sending ──▶ handle_sending / PUBLISH ──▶ PUBREC ──▶ Output::Received ──▶ handle_received / PUBREL ──▶ PUBCOMP
+///  queued ──▶ SessionOutput::Sending ──▶ handle_sending / PUBLISH ──▶ PUBREC
+///         ──▶ SessionOutput::Received ──▶ handle_received / PUBREL ──▶ PUBCOMP
 /// ```
 ///
 /// The log stores the packet identifier of each incoming QoS 2 message until PUBREL arrives:
 ///
 /// ```text
-///  PUBREL ──▶ Output::Released ──▶ handle_released / PUBCOMP
+///  PUBREL ──▶ SessionOutput::Released ──▶ handle_released / PUBCOMP
 /// ```
 ///
 /// The log may respond late or never. Meanwhile, only QoS 2 messages are held back, in order.
 ///
 /// The resuming process builds a [`SessionState`](crate::SessionState) from the log. Each message with a
-/// recorded identifier is [`Stage::Published`](revoq_message::Stage), and each identifier for which PUBREC
-/// arrived is `Released`. These are sent immediately, and all other messages are delivered again. In such a
-/// session, every QoS 2 delivery must be stored. Otherwise, the resuming process could reuse its identifier
-/// for another message, which the client would drop as a duplicate.
+/// recorded identifier is [`InFlightStage::Published`](revoq_message::InFlightStage), and each identifier for
+/// which PUBREC arrived is `Released`. These are sent immediately, and all other messages are delivered
+/// again. In such a session, every QoS 2 delivery must be stored. Otherwise, the resuming process could reuse
+/// its identifier for another message, which the client would drop as a duplicate.
 ///
 /// # Supported features
 ///
 /// MQTT 3.1, 3.1.1 and 5.0, with QoS 0, 1 and 2. A session may outlive its connection:
-/// [`CloseReason`](crate::CloseReason) returns its state, and [`Accept`](crate::Accept) passes it to the next
-/// connection. The MQTT 5.0 CONNACK advertises the features that [`Config`] disables. An older client cannot
-/// be told the Maximum QoS, so its will is downgraded to that QoS if necessary.
+/// [`CloseReason`](crate::CloseReason) returns its state, and [`AcceptOptions`](crate::AcceptOptions) passes
+/// it to the next connection. The MQTT 5.0 CONNACK advertises the features that [`Config`] disables. An older
+/// client cannot be told the Maximum QoS, so its will is downgraded to that QoS if necessary.
 #[derive(Debug)]
 pub struct Session {
     core: Core,
@@ -174,7 +175,7 @@ impl Session {
         }
     }
 
-    /// Handles the driver's decision on [`Output::Connect`] or [`Output::Introduced`].
+    /// Handles the driver's decision on [`SessionOutput::Connect`] or [`SessionOutput::FirstTopic`].
     pub fn handle_admission(&mut self, now: Tick, admission: Admission) {
         self.core.advance(now);
         if let Admission::Accept(accept) = &admission {
@@ -221,7 +222,7 @@ impl Session {
         self.on(token.stream, now, |connected, core| connected.published(core, token, reason));
     }
 
-    /// Handles the router's response to [`Output::Subscribe`], with one reason code per filter.
+    /// Handles the router's response to [`SessionOutput::Subscribe`], with one reason code per filter.
     pub fn handle_subscribed(
         &mut self,
         now: Tick,
@@ -232,7 +233,7 @@ impl Session {
         self.on(stream, now, |connected, core| connected.subscribed(core, packet_id, reasons));
     }
 
-    /// Handles the router's response to [`Output::Unsubscribe`], with one reason code per filter.
+    /// Handles the router's response to [`SessionOutput::Unsubscribe`], with one reason code per filter.
     pub fn handle_unsubscribed(
         &mut self,
         now: Tick,
@@ -262,8 +263,9 @@ impl Session {
     }
 
     /// Removes subscriptions that the router has withdrawn because the client is no longer authorized for
-    /// them. Removes and returns, in order, the queued messages that `may_have` rejects. Messages that were
-    /// already sent are not recalled. The client is not notified, because MQTT has no packet for that.
+    /// them. Removes and returns, in order, the queued messages for which `is_allowed` returns false.
+    /// Messages that were already sent are not recalled. The client is not notified, because MQTT has no
+    /// packet for that.
     pub fn handle_withdrawn(
         &mut self,
         now: Tick,
@@ -422,7 +424,7 @@ impl Session {
         matches!(self.state, State::Connected(_)) && self.core.outbound.is_flowing(&self.core.config)
     }
 
-    /// Whether [`Output::Closed`] has been emitted.
+    /// Whether [`SessionOutput::Closed`] has been emitted.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         matches!(self.state, State::Closed)

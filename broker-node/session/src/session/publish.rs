@@ -50,7 +50,7 @@ impl Connected {
             QoS::AtLeastOnce => AckKind::PubAck,
             QoS::ExactlyOnce => AckKind::PubRec,
         };
-        let token = self.acks.owe(kind, publish.packet_id.expect("a packet with QoS 1 or 2 has one"));
+        let token = self.acks.owe(kind, publish.packet_id.expect("QoS 1 and 2 have an identifier"));
         self.published(core, token, reason)
     }
 

@@ -7,8 +7,8 @@ use super::{Core, Session, State};
 use crate::{Delivery, Output, Progress, Tick};
 
 impl Session {
-    /// Reports that the log has recorded a packet identifier from [`Output::Sending`]. The PUBLISH is then
-    /// sent in queue order.
+    /// Reports that the log has recorded a packet identifier from [`SessionOutput::Sending`]. The PUBLISH is
+    /// then sent in queue order.
     pub fn handle_sending(&mut self, now: Tick, packet_id: PacketId) {
         self.connected(now, |_, core| {
             core.outbound.know(packet_id);
@@ -16,13 +16,13 @@ impl Session {
         });
     }
 
-    /// Reports that the log has recorded a PUBREC from [`Output::Received`], and sends PUBREL.
+    /// Reports that the log has recorded a PUBREC from [`SessionOutput::Received`], and sends PUBREL.
     pub fn handle_received(&mut self, now: Tick, packet_id: PacketId) {
         let stream = self.core.outbound.stream_of(packet_id);
         self.on(stream, now, |_, core| core.outbound.release(packet_id));
     }
 
-    /// Reports that the log has recorded a PUBREL from [`Output::Released`], and sends PUBCOMP.
+    /// Reports that the log has recorded a PUBREL from [`SessionOutput::Released`], and sends PUBCOMP.
     pub fn handle_released(&mut self, now: Tick, packet_id: PacketId) {
         let complete = Packet::PubComp(Ack::new(packet_id, ReasonCode::Success));
         self.connected(now, |_, core| core.outbound.answer(&complete));
@@ -33,7 +33,7 @@ impl Session {
     /// never included.
     ///
     /// The driver may call this as rarely as it likes. The result must reach the log before any later
-    /// [`Output::Sending`], which may reuse an identifier.
+    /// [`SessionOutput::Sending`], which may reuse an identifier.
     pub fn take_progress(&mut self) -> Progress {
         self.core.outbound.take_progress()
     }

@@ -173,7 +173,7 @@ impl Connected {
         Some(core.outbound.take_over(lane))
     }
 
-    /// Removes and returns the queued messages that `may_have` rejects, from all streams.
+    /// Removes and returns the queued messages for which `is_allowed` returns false, from all streams.
     pub(super) fn withdraw(
         &mut self,
         core: &mut Core,

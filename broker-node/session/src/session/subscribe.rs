@@ -123,7 +123,7 @@ impl Connected {
         Ok(())
     }
 
-    /// Handles the driver's response to [`Output::Subscribe`].
+    /// Handles the driver's response to [`SessionOutput::Subscribe`].
     pub(super) fn subscribed(
         &mut self,
         core: &mut Core,
@@ -137,7 +137,7 @@ impl Connected {
         }
     }
 
-    /// Handles the driver's response to [`Output::Unsubscribe`].
+    /// Handles the driver's response to [`SessionOutput::Unsubscribe`].
     pub(super) fn unsubscribed(
         &mut self,
         core: &mut Core,
@@ -152,7 +152,7 @@ impl Connected {
                 let properties = AckProperties::default();
                 core.outbound.answer(&Packet::UnsubAck(UnsubAck { packet_id, reasons, properties }))
             }
-            Some(_) => Err(Error::Driver("answered another number of filters than was asked")),
+            Some(_) => Err(Error::Driver("returned the wrong number of reason codes")),
             None => Ok(()),
         }
     }
@@ -189,7 +189,7 @@ impl Connected {
             reasons.push(match verdict {
                 Verdict::Refused(reason) => reason,
                 Verdict::Asked { fresh } => {
-                    let wrong = Error::Driver("answered fewer filters than were asked");
+                    let wrong = Error::Driver("returned too few reason codes");
                     let reason = answers.next().ok_or(wrong)?;
                     if let Some(filter) = fresh.filter(|_| reason.is_error()) {
                         self.subscriptions.remove(&filter);

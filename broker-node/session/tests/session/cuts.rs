@@ -37,7 +37,7 @@ fn told(level: u8, taken: bool) -> Vec<u8> {
     match session.poll_output() {
         Some(Output::Closed(reason)) => {
             assert_eq!(reason.cause, Cause::Cut(ReasonCode::AdministrativeAction));
-            assert!(reason.will.is_none(), "the client was never let in, as far as it knows");
+            assert!(reason.will.is_none(), "the client never received a successful CONNACK");
         }
         other => panic!("{other:?}"),
     }
@@ -46,7 +46,7 @@ fn told(level: u8, taken: bool) -> Vec<u8> {
 }
 
 #[test]
-fn who_was_not_answered_yet_is_refused() {
+fn a_cut_before_connack_rejects_the_client() {
     for taken in [false, true] {
         assert_eq!(told(5, taken), [0x20, 3, 0, 0x87, 0]);
         assert_eq!(told(4, taken), [0x20, 2, 0, 5]);
@@ -54,7 +54,7 @@ fn who_was_not_answered_yet_is_refused() {
 }
 
 #[test]
-fn who_was_answered_is_disconnected() {
+fn a_cut_after_connack_sends_disconnect() {
     let mut session = let_in(5);
     drop(std::mem::take(session.write_buffer()));
     session.handle_cut(Tick(2), ReasonCode::AdministrativeAction);

@@ -59,7 +59,7 @@ const V5_FAULTS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn version_5_is_told() {
+fn errors_send_disconnect_to_version_5_clients() {
     for (step, code) in FAULTS.iter().chain(V5_FAULTS) {
         let told = Stage::connected(config(), V5).run(step);
         assert_eq!(told.len(), 2, "{step}: {told:?}");
@@ -69,7 +69,7 @@ fn version_5_is_told() {
 }
 
 #[test]
-fn older_versions_are_closed_upon() {
+fn errors_close_older_connections_silently() {
     for (step, code) in FAULTS.iter().chain(V311_FAULTS) {
         let told = Stage::connected(config(), V311).run(step);
         assert_eq!(told.len(), 1, "{step}: {told:?}");
@@ -79,7 +79,7 @@ fn older_versions_are_closed_upon() {
 
 /// Starts an exchange (4.3), and then sends an acknowledgement that is out of sequence.
 #[test]
-fn an_acknowledgement_of_another_kind_ends_the_session() {
+fn an_acknowledgement_of_the_wrong_type_ends_the_session() {
     let table = [
         ("deliver topic=t qos=1", &[][..], "pubrec id=1"),
         ("deliver topic=t qos=1", &[], "pubcomp id=1"),
@@ -99,19 +99,19 @@ fn an_acknowledgement_of_another_kind_ends_the_session() {
 }
 
 #[test]
-fn no_text_without_problem_information() {
+fn the_reason_string_is_omitted_without_problem_information() {
     let told = Stage::connected(config(), "connect v=5 id=a no_problem_information").run("pingresp");
     assert_eq!(told[1], "> Disconnect 82");
 }
 
 #[test]
-fn no_text_that_the_client_cannot_take() {
+fn the_reason_string_is_omitted_if_it_does_not_fit() {
     let told = Stage::connected(Config::default(), "connect v=5 id=a packet_size_max=25").run("pingresp");
     assert_eq!(told[1], "> Disconnect 82");
 }
 
 #[test]
-fn the_will_goes_out_after_a_fault() {
+fn the_will_is_published_after_an_error() {
     let told = Stage::connected(config(), "connect v=5 id=a will=w").run("pingresp");
     assert!(told[0].ends_with("will=(w qos=0 payload=gone)"), "{told:?}");
 }
@@ -175,29 +175,29 @@ fn version_5_connects_are_refused_with_a_code() {
 }
 
 #[test]
-fn a_full_queue_of_bytes_ends_the_session() {
+fn exceeding_the_queue_byte_limit_ends_the_session() {
     let limits = Config { write_bytes_high: 1, queue_bytes_max: 100, ..Config::default() };
     let mut stage = Stage::connected(limits, V5);
     stage.run("stall");
     stage.run("deliver topic=t");
-    assert!(stage.run("deliver topic=t qos=1 size=1000").is_empty(), "one message is always taken");
+    assert!(stage.run("deliver topic=t qos=1 size=1000").is_empty(), "one message always fits");
     let told = stage.run("deliver topic=t qos=1 size=10");
     assert!(told[0].starts_with("Closed failed 97"), "{told:?}");
 }
 
 #[test]
-fn an_answer_that_the_client_cannot_take_ends_the_session() {
+fn a_response_above_maximum_packet_size_ends_the_session() {
     let told = Stage::connected(Config::default(), "connect v=5 id=a packet_size_max=5").run("timeout");
     assert_eq!(told, ["timeout None"], "CONNACK did not fit");
 }
 
 #[test]
-fn the_driver_must_answer_each_filter() {
+fn the_driver_must_return_a_reason_code_for_each_filter() {
     let mut stage = Stage::connected(Config::default(), V5);
     stage.run("subscribe id=1 a b");
     let told = stage.run("subscribed id=1 00");
     assert!(told[0].starts_with("Closed failed 83: the driver "), "{told:?}");
-    assert_eq!(told[1], "> Disconnect 83", "no text about our own faults");
+    assert_eq!(told[1], "> Disconnect 83", "internal errors have no reason string");
 }
 
 #[test]

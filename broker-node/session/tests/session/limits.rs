@@ -55,13 +55,13 @@ fn outputs_of_one_call_are_bounded() {
 }
 
 #[test]
-fn a_client_that_only_asks_is_not_read_any_more() {
+fn unread_responses_pause_reading() {
     let config = Config { write_bytes_high: 100, ..Config::default() };
     let mut stage = Stage::connected(config, V5);
     let mut input = BytesMut::from(encoded(&Packet::PingReq).repeat(1000).as_slice());
     stage.session.handle_bytes(Tick(1), &mut input);
     assert!(!stage.session.wants_bytes());
-    assert_eq!(stage.session.write_buffer().len(), 100, "50 answers of two bytes");
+    assert_eq!(stage.session.write_buffer().len(), 100, "50 responses of two bytes");
     stage.session.write_buffer().clear();
     assert!(stage.session.wants_bytes());
     stage.session.handle_bytes(Tick(1), &mut input);
@@ -69,7 +69,7 @@ fn a_client_that_only_asks_is_not_read_any_more() {
 }
 
 #[test]
-fn requests_without_an_answer_pause_reading() {
+fn pending_requests_pause_reading() {
     let mut stage = Stage::connected(Config { requests_max: 2, ..Config::default() }, V5);
     assert_eq!(stage.run("subscribe id=1 a").len(), 1);
     assert_eq!(stage.run("unsubscribe id=2 a").len(), 1);
@@ -78,7 +78,7 @@ fn requests_without_an_answer_pause_reading() {
 }
 
 #[test]
-fn the_window_is_the_lower_of_both_sides() {
+fn the_window_is_the_lower_of_the_client_and_broker_limits() {
     for (connect, sent) in [(V5, 3), ("connect v=5 id=a receive_max=2", 2), ("connect v=3.1.1 id=a", 3)] {
         let mut stage = Stage::connected(Config { inflight_max: 3, ..Config::default() }, connect);
         assert_eq!(stage.run("deliver topic=t qos=1 times=10").len(), sent, "{connect}");
@@ -102,7 +102,7 @@ fn drops_are_counted() {
         ..Counters::default()
     };
     assert_eq!(stage.session.take_counters(), expected);
-    assert_eq!(stage.session.take_counters(), Counters::default(), "they start anew");
+    assert_eq!(stage.session.take_counters(), Counters::default(), "the counters are reset");
 }
 
 #[test]
@@ -134,11 +134,11 @@ fn the_buffer_stays_within_its_limit() {
     stage.run("deliver topic=t size=400 times=100");
     assert!(stage.session.write_buffer().len() < 1000 + 420);
     stage.session.write_buffer().clear();
-    assert!(stage.session.write_buffer().len() >= 1000, "the queue moves up");
+    assert!(stage.session.write_buffer().len() >= 1000, "the buffer is refilled from the queue");
 }
 
 #[test]
-fn subscribers_of_one_kind_get_the_same_bytes() {
+fn subscribers_with_the_same_version_and_qos_get_the_same_bytes() {
     let message = Arc::new(Message::new(publish(QoS::AtLeastOnce, 10), Tick(0)));
     let delivery = Delivery::new(&message, &SubscriptionTerms::default(), false).expect("a delivery");
     let expected = encoded(&Packet::Publish(publish(QoS::AtMostOnce, 10)));
@@ -150,7 +150,7 @@ fn subscribers_of_one_kind_get_the_same_bytes() {
 }
 
 #[test]
-fn what_was_withdrawn_is_not_sent() {
+fn withdrawn_messages_are_not_sent() {
     let mut stage = Stage::connected(Config { inflight_max: 1, ..Config::default() }, V5);
     stage.run("subscribe id=1 a b");
     stage.run("subscribed id=1 01 01");
@@ -166,7 +166,7 @@ fn what_was_withdrawn_is_not_sent() {
 }
 
 #[test]
-fn a_page_is_handed_over_as_far_as_it_has_room() {
+fn stored_messages_are_accepted_up_to_the_queue_limits() {
     let config = Config { inflight_max: 1, queue_max: 4, queue_bytes_max: 100, ..Config::default() };
     let mut stage = Stage::connected(config, V5);
     let of = |size| {
@@ -178,16 +178,16 @@ fn a_page_is_handed_over_as_far_as_it_has_room() {
         stage.session.handle_delivery(Tick(0), &of(19));
         taken += 1;
     }
-    assert_eq!(taken, 4, "by their number");
+    assert_eq!(taken, 4, "the message count limit");
     stage.session.handle_withdrawn(Tick(0), &[], &|_| false);
     stage.session.handle_delivery(Tick(0), &of(59));
-    assert!(stage.session.has_room_for(&of(39)) && !stage.session.has_room_for(&of(40)), "by their bytes");
+    assert!(stage.session.has_room_for(&of(39)) && !stage.session.has_room_for(&of(40)), "the byte limit");
     stage.session.handle_eof(Tick(0));
-    assert!(!stage.session.has_room_for(&of(1)), "nobody is there");
+    assert!(!stage.session.has_room_for(&of(1)), "the session has ended");
 }
 
 #[test]
-fn qos_0_makes_room_for_a_page() {
+fn stored_messages_evict_qos_0_messages() {
     let config = Config { write_bytes_high: 1, queue_max: 2, ..Config::default() };
     let mut stage = Stage::connected(config, V5);
     stage.run("stall");

@@ -36,11 +36,11 @@ impl<'a> Line<'a> {
 
     pub(crate) fn value<T: FromStr>(&self, name: &str) -> Option<T> {
         let text = self.text(name)?;
-        Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} cannot be read")))
+        Some(text.parse().unwrap_or_else(|_| panic!("cannot parse {name}={text}")))
     }
 
     pub(crate) fn packet_id(&self) -> PacketId {
-        PacketId::new(self.value("id").expect("id= is given")).expect("not zero")
+        PacketId::new(self.value("id").expect("the step needs id=")).expect("not zero")
     }
 
     /// The packet identifiers in a response from the log.

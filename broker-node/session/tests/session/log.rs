@@ -96,7 +96,7 @@ impl Log {
         let line = Line::parse(&line);
         let message = Arc::new(Message::new(line.publish(), NOW));
         let delivery = Delivery::new(&message, &line.terms(StreamId::CONTROL), false);
-        delivery.expect("not the client's own").stored(position)
+        delivery.expect("No Local does not apply").stored(position)
     }
 
     fn kept(&self) -> KeptSession {
@@ -183,7 +183,7 @@ impl World {
     }
 
     fn send(&mut self, packet: &Packet) {
-        encode(packet, Version::V5, &mut self.to_broker).expect("it encodes");
+        encode(packet, Version::V5, &mut self.to_broker).expect("a valid packet");
     }
 
     fn step(&mut self, step: Step) {
@@ -255,7 +255,7 @@ impl World {
     fn report(&mut self) {
         let progress = self.session.take_progress();
         for position in &progress.finished {
-            assert!(self.finished.insert(*position), "{position} is done with twice");
+            assert!(self.finished.insert(*position), "{position} was finished twice");
             assert!(self.client.got.iter().any(|got| got.contains(position)), "{position} is lost");
         }
         self.commands.push_back(Command::Progress(progress));
@@ -293,7 +293,10 @@ impl World {
 
 proptest! {
     #[test]
-    fn qos_2_is_exactly_once_whatever_dies(messages in vec(1..=2u8, 0..40), steps in vec(step(), 0..300)) {
+    fn qos_2_is_exactly_once_across_crashes_and_disconnects(
+        messages in vec(1..=2u8, 0..40),
+        steps in vec(step(), 0..300),
+    ) {
         let mut world = World::new(&messages);
         steps.into_iter().for_each(|step| world.step(step));
         for _ in 0..10 * messages.len() + 10 {
@@ -305,7 +308,7 @@ proptest! {
         let mut seen = BTreeSet::new();
         at_least_once.retain(|position| seen.insert(*position));
         prop_assert_eq!(at_least_once, of(1).collect::<Vec<_>>(), "first deliveries are in order");
-        prop_assert_eq!(world.log.finished.len(), messages.len(), "the log can forget all");
+        prop_assert_eq!(world.log.finished.len(), messages.len(), "all messages are finished");
         prop_assert_eq!(world.log.exchanges, []);
     }
 }

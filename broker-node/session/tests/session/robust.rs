@@ -90,7 +90,7 @@ fn delivery(stream: StreamId, qos: u8, size: u16) -> Delivery {
     let line = format!("deliver topic=t qos={qos} granted={qos} size={size}");
     let line = Line::parse(&line);
     let message = Arc::new(Message::new(line.publish(), Tick(0)));
-    Delivery::new(&message, &line.terms(stream), false).expect("not the client's own")
+    Delivery::new(&message, &line.terms(stream), false).expect("No Local does not apply")
 }
 
 fn config() -> Config {
@@ -202,7 +202,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_steps_keep_the_limits(steps in vec(step(), 0..200)) {
+    fn arbitrary_steps_stay_within_the_limits(steps in vec(step(), 0..200)) {
         let mut stage = Stage::connected(config(), "connect v=5 id=a keepalive=60 auth=SCRAM");
         let mut input = BytesMut::new();
         let mut owed = Owed::default();
@@ -245,7 +245,7 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_steps_on_several_streams_keep_the_limits(
+    fn arbitrary_steps_on_several_streams_stay_within_the_limits(
         steps in vec((0..4usize, stream_step()), 0..300),
         keeps in any::<bool>(),
     ) {
@@ -269,7 +269,7 @@ proptest! {
                 StreamStep::Packet(n) => input.extend_from_slice(&bytes_of(PACKETS[n])),
                 StreamStep::Deliver(qos, size) => {
                     let delivery = delivery(*stream, qos, size);
-                    // A log stores half of them.
+                    // Half of the messages are stored in a log.
                     let delivery = if size % 2 == 0 { delivery.stored(position) } else { delivery };
                     session.handle_delivery(now, &delivery);
                 }
@@ -288,7 +288,7 @@ proptest! {
                 StreamStep::Close => {}
             }
             for position in session.take_progress().finished {
-                prop_assert!(finished.insert(position), "{} is done with twice", position);
+                prop_assert!(finished.insert(position), "{} was finished twice", position);
             }
             prop_assert!(streams.len() <= DATA_STREAMS_MAX + 1);
             for (stream, input) in &mut streams {

@@ -4,7 +4,7 @@
 //! With `REVOQ_REWRITE=1` in the environment, the files are rewritten with the actual output. Review the diff
 //! afterwards.
 
-#![expect(clippy::disallowed_methods, reason = "the fence is for the library; scenarios are files")]
+#![expect(clippy::disallowed_methods, reason = "the sans-IO rule is for the library, not its tests")]
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const SEPARATOR: &str = "----";
 const REWRITE: &str = "REVOQ_REWRITE";
 
 #[test]
-fn scenarios_come_out_as_written() {
+fn scenarios_produce_their_expected_output() {
     let rewrite = std::env::var(REWRITE).is_ok();
     let mut wrong = Vec::new();
     for path in files() {
@@ -38,7 +38,7 @@ fn scenarios_come_out_as_written() {
 
 /// A session that is serialized and moved to another broker node behaves as it would on the original node.
 #[test]
-fn clients_may_come_back_elsewhere() {
+fn scenarios_have_the_same_output_after_session_migration() {
     for path in files() {
         let expected = std::fs::read_to_string(&path).expect("a scenario can be read");
         let actual = play(&expected, true);
@@ -48,10 +48,10 @@ fn clients_may_come_back_elsewhere() {
 
 fn files() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/session/scenarios");
-    let entries = std::fs::read_dir(folder).expect("the folder is there");
+    let entries = std::fs::read_dir(folder).expect("the scenario directory exists");
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
     files.sort();
-    assert!(!files.is_empty(), "no scenario");
+    assert!(!files.is_empty(), "no scenario files found");
     files
 }
 
@@ -69,9 +69,9 @@ fn play(text: &str, roams: bool) -> String {
             continue;
         } else if line == SEPARATOR {
             expectation = true;
-            writeln!(out, "{SEPARATOR}").expect("a string takes everything");
+            writeln!(out, "{SEPARATOR}").expect("writing to a String cannot fail");
             for line in told.drain(..) {
-                writeln!(out, "{line}").expect("a string takes everything");
+                writeln!(out, "{line}").expect("writing to a String cannot fail");
             }
             continue;
         } else if let Some(limits) = line.strip_prefix("new") {
@@ -80,7 +80,7 @@ fn play(text: &str, roams: bool) -> String {
         } else if !line.starts_with('#') {
             told.append(&mut stage.run(line));
         }
-        writeln!(out, "{line}").expect("a string takes everything");
+        writeln!(out, "{line}").expect("writing to a String cannot fail");
     }
     assert!(told.is_empty(), "steps without {SEPARATOR}: {told:?}");
     out
@@ -111,7 +111,7 @@ fn config(limits: &str) -> Config {
             "publish_rate_max" => config.publish_rate_max = number.try_into().ok(),
             "publish_bytes_rate_max" => config.publish_bytes_rate_max = number.try_into().ok(),
             "response_information" => config.response_information = value.parse().ok(),
-            "elsewhere" => config.server_reference = value.parse().ok(),
+            "server_reference" => config.server_reference = value.parse().ok(),
             "topic_levels_max" => config.topic_levels_max = number,
             "write_bytes_high" => config.write_bytes_high = number,
             other => panic!("{other}: no such limit"),
@@ -128,6 +128,6 @@ fn difference(expected: &str, actual: &str) -> String {
             return out;
         }
     }
-    out.push_str("  one is longer than the other");
+    out.push_str("  the outputs differ in length");
     out
 }

@@ -18,9 +18,9 @@ pub(crate) fn output(output: &Output) -> String {
             line
         }
         Output::Connect(request) => connect(request),
-        Output::Introduced(topic) => format!("Introduced {topic}"),
+        Output::Introduced(topic) => format!("FirstTopic {topic}"),
         Output::Publish { message: published, token } => {
-            let owed = if token.is_some() { " owed" } else { "" };
+            let owed = if token.is_some() { " needs_ack" } else { "" };
             format!("Publish {}{owed}", message(published))
         }
         Output::Subscribe { packet_id, filters, .. } => {
@@ -85,7 +85,10 @@ fn closed(reason: &CloseReason) -> String {
         pair(&mut line, "delay", (reason.will_delay_s > 0).then_some(reason.will_delay_s));
     }
     if let Some(session) = &reason.session {
-        write_to(&mut line, format_args!(" kept={} queued={}", session.expiry_s(), session.queued().0));
+        write_to(
+            &mut line,
+            format_args!(" session_expiry={} queued={}", session.expiry_s(), session.queued().0),
+        );
     }
     line
 }
@@ -132,7 +135,7 @@ pub(crate) fn packet(packet: &Packet, version: Version) -> String {
         }
         Packet::Disconnect(disconnect) => {
             let mut line = format!("Disconnect {}", hex(disconnect.reason));
-            pair(&mut line, "elsewhere", disconnect.server_reference.as_ref());
+            pair(&mut line, "server_reference", disconnect.server_reference.as_ref());
             if let Some(reason) = &disconnect.properties.reason_string {
                 write_to(&mut line, format_args!(" \"{reason}\""));
             }
@@ -165,7 +168,7 @@ fn connack_properties(line: &mut String, properties: &ConnAckProperties) {
     flag(line, !properties.shared_subscription_available, "no_shared");
     pair(line, "keepalive", properties.server_keepalive_s);
     pair(line, "response_information", properties.response_information.as_ref());
-    pair(line, "elsewhere", properties.server_reference.as_ref());
+    pair(line, "server_reference", properties.server_reference.as_ref());
     if let Some(reason) = &properties.reason_string {
         write_to(line, format_args!(" \"{reason}\""));
     }
@@ -215,5 +218,5 @@ fn pair(line: &mut String, name: &str, value: Option<impl std::fmt::Display>) {
 }
 
 fn write_to(line: &mut String, arguments: std::fmt::Arguments<'_>) {
-    line.write_fmt(arguments).expect("a string takes everything");
+    line.write_fmt(arguments).expect("writing to a String cannot fail");
 }

@@ -61,7 +61,7 @@ impl Stage {
         }
     }
 
-    /// Creates a stage whose client has been accepted.
+    /// Creates a driver whose client has been accepted.
     pub(crate) fn connected(config: Config, connect: &str) -> Stage {
         let mut stage = Stage::new(config);
         stage.run(connect);
@@ -106,7 +106,7 @@ impl Stage {
     }
 
     fn withdraw(&mut self, line: &Line<'_>) {
-        let topic = line.text("topic").expect("topic= is given");
+        let topic = line.text("topic").expect("the step needs topic=");
         let may_have = |delivery: &Delivery| delivery.message().topic().as_str() != topic;
         let taken = self.session.handle_withdrawn(self.now, &[], &may_have);
         self.told.push(format!("withdrawn {}", taken.len()));
@@ -135,7 +135,7 @@ impl Stage {
                 let accept = self.accept(line);
                 self.session.handle_admission(now, Admission::Accept(accept));
             }
-            "introduce" => {
+            "early_connack" => {
                 session.handle_admission(now, Admission::Introduce { client_id: line.value("id") });
             }
             "refuse" => {
@@ -148,7 +148,7 @@ impl Stage {
             "authenticated" => self.authentication(AuthenticationAnswer::Success(line.data())),
             "unauthenticated" => self.authentication(AuthenticationAnswer::Failure(line.reason())),
             "published" => {
-                let token = self.tokens[line.value::<usize>("n").expect("n= is given") - 1];
+                let token = self.tokens[line.value::<usize>("n").expect("the step needs n=") - 1];
                 session.handle_published(now, token, line.reason());
             }
             "subscribed" => session.handle_subscribed(now, stream, line.packet_id(), line.codes()),
@@ -178,15 +178,15 @@ impl Stage {
             "stall" => *self.stalled(line) = true,
             "read" => *self.stalled(line) = false,
             "open" => {
-                let id = session.open_stream().expect("there is room");
+                let id = session.open_stream().expect("below the stream limit");
                 self.streams.push(DataStream { id, input: BytesMut::new(), stalled: false });
                 self.told.push(format!("stream {}", self.streams.len()));
             }
             "close" => {
                 let rest = session.close_stream(now, stream).freeze();
-                self.tell_written(line.text("stream").expect("stream= is given"), rest);
+                self.tell_written(line.text("stream").expect("the step needs stream="), rest);
             }
-            "prompt" => self.prompt = true,
+            "auto_accept" => self.prompt = true,
             other => panic!("{other}: no such step"),
         }
     }
@@ -213,7 +213,7 @@ impl Stage {
                     continue;
                 };
                 if !state.handle_delivery(self.now, &delivery, &self.config) {
-                    self.told.push("(not kept)".to_owned());
+                    self.told.push("(dropped)".to_owned());
                 }
             }
         } else {
@@ -289,7 +289,7 @@ impl Stage {
     fn tell_written(&mut self, stream: &str, mut written: Bytes) {
         while !written.is_empty() {
             let Ok(Peek::Frame(total)) = peek(&written, u32::MAX) else {
-                panic!("not whole packets: {written:02x?}");
+                panic!("incomplete packet: {written:02x?}");
             };
             let packet = decode(written.split_to(total), self.version).expect("a packet of this version");
             self.told.push(format!("{stream}> {}", show::packet(&packet, self.version)));
@@ -302,7 +302,7 @@ fn sent_elsewhere(state: Box<SessionState>) -> Box<SessionState> {
     let (mut kept, epoch) = (KeptSession::from(*state), Epoch(1_766_000_000_000));
     let mut bytes = BytesMut::new();
     kept.encode(epoch, &mut bytes);
-    let mut came = KeptSession::decode(&mut bytes.freeze(), epoch).expect("it was encoded");
+    let mut came = KeptSession::decode(&mut bytes.freeze(), epoch).expect("encoded bytes decode");
     // Positions are not encoded, because the reader of the log knows them.
     for (came, kept) in deliveries(&mut came).zip(deliveries(&mut kept)) {
         if let Some(position) = kept.position() {
