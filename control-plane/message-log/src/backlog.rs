@@ -1,17 +1,18 @@
 //! The size of a queue, and whether it is being consumed.
 //!
-//! Removing a message does not update its queue's row. Instead, each queue entry records how many messages and bytes
-//! were enqueued before it, so reading the oldest entry gives the size of the queue. Messages that were finished
-//! out of order count until all older ones are gone.
+//! Removing a message does not update its queue's row. Instead, each queue entry records how many messages
+//! and bytes were enqueued before it, so reading the oldest entry gives the size of the queue. Messages that
+//! were finished out of order count until all older ones are gone.
 
 use revoq_rows::{ReadError, Reader, decode, decode_row, prefix};
 
 use crate::records::{Activity, FilterRow, MessageRow, ProgressRow, Tally};
 use crate::{Position, keys, quota};
 
-/// A connected client is stalled if a message has waited this long and the client has finished none meanwhile, in ms.
+/// A connected client is stalled if a message has been queued for this many milliseconds, and the client has
+/// finished no message in that time.
 pub const STALLED_AFTER_MS: u64 = 10_000;
-/// The number of messages from which the size of those without a byte count is estimated.
+/// The number of messages sampled to estimate the size of those without a byte count.
 const SAMPLES: usize = 8;
 
 /// How the subscribers of a queue keep up with it, from best to worst.
@@ -19,7 +20,7 @@ const SAMPLES: usize = 8;
 pub enum Consumer {
     /// Connected, and acknowledging messages.
     Consuming,
-    /// Connected, but see [`STALLED_AFTER_MS`].
+    /// Connected, but not acknowledging messages. See [`STALLED_AFTER_MS`].
     Stalled,
     /// Not connected.
     Offline,
@@ -44,7 +45,8 @@ impl FilterRow {
         self.count - self.before
     }
 
-    /// An upper bound on the bytes charged for the queued messages, once the row has been [measured](measure).
+    /// An upper bound on the bytes charged for the queued messages, once the row has been
+    /// [measured](measure).
     pub(crate) fn bytes(&self) -> u64 {
         self.tally.map_or(0, |tally| {
             tally.bytes - tally.bytes_before + tally.uncounted.saturating_sub(self.before) * tally.estimate
@@ -65,7 +67,7 @@ impl FilterRow {
 
     /// Records that this queue entry is the oldest. Returns when it was enqueued, or 0 if that is unknown.
     pub(crate) fn begin_at(&mut self, key: &[u8], entry: &[u8]) -> Result<u64, ReadError> {
-        // Entries from before `Rule::Quotas` hold only the count.
+        // Entries from before `UpgradeRule::Quotas` hold only the count.
         let (before, bytes_before, time): (u64, u64, u64) = match decode(entry) {
             Ok(before) => (before, 0, 0),
             Err(_) => decode_row(key, entry)?,
@@ -88,7 +90,8 @@ impl FilterRow {
     }
 }
 
-/// Brings the size of a queue up to date. Returns when its oldest message was enqueued, or `None` if it is empty.
+/// Brings the size of a queue up to date. Returns when its oldest message was enqueued, or `None` if it is
+/// empty.
 pub(crate) fn measure(
     reader: &dyn Reader,
     tenant: &str,
@@ -120,7 +123,8 @@ fn mean_cost(reader: &dyn Reader, tenant: &str, (from, to): (&[u8], &[u8])) -> R
     Ok(sum / entries.len().max(1) as u64)
 }
 
-/// Returns the state of up to `limit` subscribers of a queue at `time`. `oldest` is the result of [`measure`].
+/// Returns the state of up to `limit` subscribers of a queue at `time`. `oldest` is the result of
+/// [`measure`].
 pub(crate) fn consumers(
     reader: &dyn Reader,
     (tenant, row): (&str, &FilterRow),

@@ -14,7 +14,7 @@ pub const FETCHED_MAX: usize = 32;
 /// The maximum number of will decisions in one command.
 pub const WILLS_MAX: usize = 1000;
 
-/// The maximum number of queues in one [`Evict`].
+/// The maximum number of queues in one [`EvictCommand`].
 pub const EVICTED_QUEUES_MAX: usize = 256;
 
 /// The owner of a session. Client IDs are scoped to a device: another device that uses the same ID has a
@@ -154,7 +154,7 @@ pub enum Command<'b> {
         #[n(1)]
         claim: Position,
     },
-    /// Confirms that the will at this position was published to the subscribers that the log does not serve.
+    /// Confirms that the will at this position was published to the clients without a persistent session.
     #[n(18)]
     Spoken(#[n(0)] Position),
     /// From the leader: apply this rule from this position on. Every replica must support it.
@@ -163,10 +163,11 @@ pub enum Command<'b> {
     /// From the leader: publish or drop pending wills, at most [`WILLS_MAX`].
     #[n(20)]
     DecideWills(#[n(0)] Vec<WillDecision>),
-    /// From the leader: apply these limits instead of those in each [`crate::Entry`]. Needs [`Rule::Quotas`].
+    /// From the leader: apply these limits instead of those in each [`crate::MessageLogEntry`]. Needs
+    /// [`UpgradeRule::Quotas`].
     #[n(21)]
     SetQuotas(#[n(0)] Quotas),
-    /// From the leader: replace a tenant's own quota settings. Needs [`Rule::Quotas`].
+    /// From the leader: replace a tenant's own quota settings. Needs [`UpgradeRule::Quotas`].
     #[n(22)]
     SetTenantQuota {
         /// The name of the tenant.
@@ -181,13 +182,13 @@ pub enum Command<'b> {
     Evict(#[n(0)] Evict),
 }
 
-/// See [`Command::Evict`].
+/// See [`LogCommand::Evict`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Evict {
     /// The name of the tenant.
     #[n(0)]
     pub tenant: String,
-    /// A queue of at most this size loses nothing more.
+    /// Eviction from a queue stops at this size, in bytes.
     #[n(1)]
     pub keep_bytes: u64,
     /// The queues, at most [`EVICTED_QUEUES_MAX`].
@@ -200,33 +201,36 @@ pub struct Evict {
 #[cbor(transparent)]
 pub struct QueueId(#[cbor(n(0), with = "minicbor::bytes")] pub(crate) Vec<u8>);
 
-/// A change to what existing commands do. It takes effect at [`Command::Enable`], so that all replicas switch at the same position.
+/// A change to the behavior of existing commands. It takes effect at [`LogCommand::Enable`], so that all
+/// replicas switch at the same position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Rule {
-    /// A will that fires is pending until the leader has authorized it, unless its broker node just has ([`WillCheck`]).
+    /// A will that fires is pending until the leader has authorized it, unless its broker node has just done
+    /// so ([`WillAuthorization`]).
     #[n(0)]
     AuthorizeWills = 0,
     /// The search for a member of a shared subscription skips any number of former members.
     #[n(1)]
     SearchAllMembers = 1,
-    /// From the first [`Command::SetQuotas`] on, queues are accounted in bytes and [`crate::quota`] applies.
+    /// From the first [`LogCommand::SetQuotas`] on, queues are accounted in bytes and [`crate::quota`]
+    /// applies.
     #[n(2)]
     Quotas = 2,
 }
 
-/// See [`Command::DecideWills`].
+/// See [`LogCommand::DecideWills`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct WillDecision {
     /// The position at which the will fired.
     #[n(0)]
     pub will: Position,
-    /// Whether it is published.
+    /// Whether to publish the will.
     #[n(1)]
     pub is_authorized: bool,
 }
 
-/// See [`Command::Claim`].
+/// See [`LogCommand::Claim`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Claim<'b> {
     /// The connecting client.
@@ -251,7 +255,8 @@ pub struct Claim<'b> {
     /// over no connection.
     #[n(6)]
     pub until: Option<u64>,
-    /// Instead of `will`, if the client may not publish it at present. It is stored only under [`Rule::AuthorizeWills`].
+    /// Replaces `will` if the client is not currently authorized to publish it. Stored only under
+    /// [`UpgradeRule::AuthorizeWills`].
     #[b(7)]
     pub denied_will: Option<Will<'b>>,
 }
@@ -273,7 +278,7 @@ pub struct Will<'b> {
     pub delay_s: u32,
 }
 
-/// See [`Command::Detach`].
+/// See [`LogCommand::Detach`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Detach<'b> {
     /// The client whose connection ended.
@@ -282,23 +287,23 @@ pub struct Detach<'b> {
     /// The position of the connection's claim.
     #[n(1)]
     pub claim: Position,
-    /// As in [`Claim`]: DISCONNECT may have changed it.
+    /// As in [`ClaimCommand`]: DISCONNECT may have changed it.
     #[n(2)]
     pub expiry_s: u32,
     /// Whether to discard the will, because the client disconnected cleanly or may no longer publish. After a
     /// takeover, this must arrive within one second, or the will is published.
     #[n(3)]
     pub is_will_void: bool,
-    /// The number of data streams that the session has ever opened, as known to this connection. Stream
+    /// The total number of data streams that the session has opened, as known to this connection. Stream
     /// numbering continues from it.
     #[n(4)]
     pub streams_opened: u32,
-    /// Present if the client left a will. Under [`Rule::AuthorizeWills`] it overrides `is_will_void`.
+    /// Present if the client left a will. Under [`UpgradeRule::AuthorizeWills`] it overrides `is_will_void`.
     #[n(5)]
     pub will_check: Option<WillCheck>,
 }
 
-/// How far the broker node could authorize a will when the connection ended.
+/// The result of the broker node's authorization of a will when the connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum WillCheck {
     /// The leader decides when the will fires.
@@ -309,7 +314,7 @@ pub enum WillCheck {
     AuthorizedUntil(#[n(0)] u64),
 }
 
-/// See [`Command::Subscribe`].
+/// See [`LogCommand::Subscribe`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Subscribe<'b> {
     /// The subscribing session.
@@ -327,7 +332,7 @@ pub struct Subscribe<'b> {
     pub group: Option<u64>,
 }
 
-/// See [`Command::Publish`].
+/// See [`LogCommand::Publish`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Publish<'b> {
     /// The name of the tenant.
@@ -349,7 +354,7 @@ pub struct Publish<'b> {
     pub groups: Vec<u64>,
 }
 
-/// See [`Command::Share`].
+/// See [`LogCommand::PublishShared`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Share<'b> {
     /// The name of the tenant.
@@ -358,12 +363,12 @@ pub struct Share<'b> {
     /// The message, in the `revoq-message` wire format.
     #[cbor(b(1), with = "minicbor::bytes")]
     pub message: &'b [u8],
-    /// As in [`Publish`].
+    /// As in [`PublishCommand`].
     #[n(2)]
     pub groups: Vec<u64>,
 }
 
-/// See [`Command::Fetch`].
+/// See [`LogCommand::FetchRetained`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Fetch<'b> {
     /// The subscribing session.
@@ -406,7 +411,7 @@ pub struct Exchange {
     pub is_at_least_once: bool,
 }
 
-/// See [`Command::Purge`].
+/// See [`LogCommand::Purge`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Purge {
     /// The credential that is no longer valid.
@@ -420,7 +425,7 @@ pub struct Purge {
     pub publishes_wills: bool,
 }
 
-/// See [`Command::Sweep`].
+/// See [`LogCommand::Sweep`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Sweep<'b> {
     /// The name of the tenant.
@@ -434,7 +439,7 @@ pub struct Sweep<'b> {
     pub until: Position,
 }
 
-/// See [`Command::Discard`].
+/// See [`LogCommand::Discard`].
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Discard<'b> {
     /// A session and its queued messages.

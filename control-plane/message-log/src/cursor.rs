@@ -86,12 +86,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_message_is_handed_over_once_and_in_order(steps in prop::collection::vec(step(), 0..60)) {
+        fn each_message_is_delivered_once_and_in_order(steps in prop::collection::vec(step(), 0..60)) {
             let (mut cursor, mut stored, mut got) = (Cursor::following(Position(0)), 0, Vec::new());
             let mut is_open = true;
             let read = |cursor: &mut Cursor, got: &mut Vec<u64>, until: u64| {
                 let Some(after) = cursor.next_page() else { return };
-                // Two at a time.
+                // A page holds at most two messages.
                 let until = until.min(after.0 + 2);
                 got.extend(after.0 + 1..=until);
                 cursor.advance(Position(until));

@@ -67,7 +67,7 @@ pub enum Effect {
     /// The node of a connection that was taken over has sent its final report. Holds the position of that
     /// connection's claim.
     Parted(Position),
-    /// The will at this position awaits [`crate::Command::DecideWills`]. Until then,
+    /// The will at this position awaits [`crate::LogCommand::DecideWills`]. Until then,
     /// this effect precedes the response to each claim of the same client ID.
     WillPending(Position),
     /// These wills are no longer pending.
@@ -138,7 +138,7 @@ pub enum Outcome {
     /// Another connection now holds the session.
     #[n(6)]
     TakenOver,
-    /// A tenant limit was reached, or a replica is low on disk space.
+    /// A tenant's limit was reached, or a replica is low on disk space.
     #[n(7)]
     Full,
     /// The command had no effect: it is invalid, or unknown to this release.

@@ -15,8 +15,8 @@ pub struct Process {
     pub incarnation: [u8; 16],
 }
 
-/// The per-tenant limits until the first [`Command::SetQuotas`]. The leader includes them in each entry, so that
-/// all replicas apply the same values.
+/// The per-tenant limits until the first [`LogCommand::SetQuotas`]. The leader includes them in each entry,
+/// so that all replicas apply the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Limits {
     /// The maximum number of queued messages per topic filter. Beyond it, the oldest are dropped.
@@ -45,7 +45,7 @@ pub struct Entry<'b> {
     /// The limits that apply to each tenant.
     #[n(1)]
     pub limits: Limits,
-    /// The batches in arrival order. Together they hold at most [`crate::PLACES`] commands.
+    /// The batches in arrival order. Together they hold at most [`crate::POSITIONS_PER_ENTRY`] commands.
     #[b(2)]
     pub batches: Vec<Batch<'b>>,
 }
@@ -74,7 +74,7 @@ impl Entry<'_> {
 }
 
 impl Command<'_> {
-    /// Appends the command to a [batch](Batch::commands).
+    /// Appends the command to a [batch](CommandBatch::commands).
     #[expect(clippy::missing_panics_doc, reason = "writing to memory does not fail")]
     pub fn encode(&self, out: &mut Vec<u8>) {
         minicbor::encode(self, out).expect("writing to memory does not fail");

@@ -4,22 +4,22 @@
 //! | after the tenant | key | row |
 //! |---|---|---|
 //! | `S` | device, client ID | [`crate::records::SessionRow`] |
-//! | `P` | session | [`crate::records::ProgressRow`], for persistent sessions |
+//! | `P` | session | [`crate::records::DeliveryProgressRow`], for persistent sessions |
 //! | `W` | claim | [`crate::records::WillRow`] after a takeover, until the old node reports |
 //! | `I` | session, packet identifier | empty; a QoS 2 publish that awaits PUBREL |
 //! | `U` | session, filter | [`SubscriptionRow`](crate::records::SubscriptionRow) |
-//! | `F` | filter | [`FilterRow`](crate::records::FilterRow) |
+//! | `F` | filter | [`QueueRow`](crate::records::QueueRow) |
 //! | `V` | filter number, session | empty; the session subscribes to the filter |
-//! | `C` | group | [`GroupRow`](crate::records::GroupRow) |
-//! | `B` | group, queue number | [`crate::records::FilterRow`] of a member |
+//! | `C` | group | [`SharedSubscriptionRow`](crate::records::SharedSubscriptionRow) |
+//! | `B` | group, queue number | [`crate::records::QueueRow`] of a member |
 //! | `Y` | group, queue number | empty; the member is connected |
-//! | `T` | session, filter | [`crate::records::FilterRow`] of the retained messages read for a subscription |
-//! | `Q` | filter number, position | the messages and bytes enqueued before this one, and the time: see [`crate::backlog`] |
+//! | `T` | session, filter | [`crate::records::QueueRow`] of the retained messages read for a subscription |
+//! | `Q` | filter number, position | preceding messages and bytes, and the time: see [`crate::backlog`] |
 //! | `M` | position | [`MessageRow`](crate::records::MessageRow) |
 //! | `G` | filter number | empty; the filter has no subscribers left, and its queue must be emptied |
 //! | `R` | topic, with zero bytes for slashes | [`crate::records::RetainedRow`] |
-//! | `X` | | [`ShapesRow`](crate::records::ShapesRow) |
-//! | `A` | | [`Sums`](crate::query::Sums) |
+//! | `X` | | [`FilterShapesRow`](crate::records::FilterShapesRow) |
+//! | `A` | | [`TenantUsage`](crate::query::TenantUsage) |
 //!
 //! | without a tenant | key | row |
 //! |---|---|---|
@@ -27,14 +27,14 @@
 //! | `H` | process, session key | the claim of the connection that the process holds |
 //! | `K` | fingerprint, session key | empty; the session used the credential |
 //! | `D` | time, key of an `S`, `W`, `M`, `R`, `C` or `Z` row | empty; a timer for that row |
-//! | `L` | position | [`SpokenRow`](crate::records::SpokenRow), until a broker node has published it |
+//! | `L` | position | [`crate::records::UnconfirmedWillRow`], until a broker node has published it |
 //! | `J` | position | [`PendingWillRow`](crate::records::PendingWillRow) |
 //! | `O` | session key | the position of the client's latest pending will |
-//! | `E` | [`Rule`] | empty; the rule is enabled |
-//! | `Q` | | [`Quotas`](crate::Quotas) |
-//! | `U` | tenant | its own quota settings |
-//! | `R` | node | [`RejectionsRow`](crate::records::RejectionsRow) |
-//! | `Z` | fingerprint | [`PurgedRow`](crate::records::PurgedRow) |
+//! | `E` | [`UpgradeRule`] | empty; the rule is enabled |
+//! | `Q` | | [`ClusterQuotas`](crate::ClusterQuotas) |
+//! | `U` | tenant | the tenant's quota settings |
+//! | `R` | node | [`RejectedPublishesRow`](crate::records::RejectedPublishesRow) |
+//! | `Z` | fingerprint | [`PurgedCredentialRow`](crate::records::PurgedCredentialRow) |
 
 use revoq_rows::ReadError;
 
@@ -66,7 +66,7 @@ pub(crate) fn client(key: &[u8]) -> Result<Client<'_>, ReadError> {
     let names = key.get(tenant.len() + 2..).and_then(|names| std::str::from_utf8(names).ok());
     let client =
         names.and_then(|names| names.split_once('\0')).map(|(device, id)| Client { tenant, device, id });
-    client.ok_or_else(|| ReadError(format!("key {} names no client", key.escape_ascii())))
+    client.ok_or_else(|| ReadError(format!("key {} contains no client ID", key.escape_ascii())))
 }
 
 /// The prefix of all rows of a tenant.
@@ -83,7 +83,7 @@ pub(crate) fn sessions(tenant: &str) -> Vec<u8> {
 pub(crate) fn tenant(key: &[u8]) -> Result<&str, ReadError> {
     let name = key.split(|&byte| byte == 0).next().filter(|name| !name.is_empty());
     let name = name.and_then(|name| std::str::from_utf8(name).ok());
-    name.ok_or_else(|| ReadError(format!("key {} names no tenant", key.escape_ascii())))
+    name.ok_or_else(|| ReadError(format!("key {} contains no tenant name", key.escape_ascii())))
 }
 
 /// The table of a key.
@@ -314,5 +314,5 @@ pub(crate) fn purged(fingerprint: &Fingerprint) -> Vec<u8> {
 /// The number at the end of a key.
 pub(crate) fn last_number(key: &[u8]) -> Result<Position, ReadError> {
     let last = key.last_chunk().map(|bytes| Position(u64::from_be_bytes(*bytes)));
-    last.ok_or_else(|| ReadError(format!("key {} ends without a number", key.escape_ascii())))
+    last.ok_or_else(|| ReadError(format!("key {} does not end with a number", key.escape_ascii())))
 }

@@ -1,15 +1,16 @@
 //! The message log: persistent sessions and their queues, retained messages, wills and client ID ownership.
 //! This state outlives any broker node.
 //!
-//! This crate holds the domain logic and does no I/O. Broker nodes send [`Command`]s, and the leader packs
-//! each batch into an [`Entry`] of one ordered log. Every replica passes the entries to [`apply()`], which
-//! returns the rows to write and the [`Effect`]s. Reads that need not go through the log use [`query`].
+//! This crate holds the domain logic and does no I/O. Broker nodes send [`LogCommand`]s, and the leader packs
+//! each batch into a [`MessageLogEntry`] of one ordered log. Every replica passes the entries to [`apply()`],
+//! which returns the rows to write and the [`Effect`]s. Reads that need not go through the log use
+//! [`query`].
 //!
 //! ```text
-//!  broker node ── Command ──▶ leader: Entry ──▶ log ──▶ apply(reader) ──▶ Applied { writes, effects }
-//!       ▲                                                                      │         │
-//!       │                                                              rows ◀──┘         │
-//!       └──── responses, messages, interest, cuts ◀───── leader ◀────────────────────────┘
+//!  broker node ── LogCommand ──▶ leader: entry ──▶ log ──▶ apply(reader) ──▶ { writes, effects }
+//!       ▲                                                                         │        │
+//!       │                                                                 rows ◀──┘        │
+//!       └──── responses, messages, interest, cuts ◀───── leader ◀──────────────────────────┘
 //! ```
 //!
 //! **A message is stored once**, and referenced once for each distinct topic filter that matches it,

@@ -37,7 +37,7 @@ pub struct Line {
     is_open: bool,
 }
 
-/// The result of [`Line::answered`].
+/// The result of [`CommandQueue::handle_response`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
     /// This is the first response to the command.
@@ -58,7 +58,7 @@ impl Line {
         Some(self.push(bytes))
     }
 
-    /// Enqueues an encoded command, even if [`Line::has_room`] is false, and returns its sequence
+    /// Enqueues an encoded command, even if [`CommandQueue::has_room`] is false, and returns its sequence
     /// number.
     pub fn push(&mut self, command: Vec<u8>) -> u64 {
         // A replica could not read a frame this large. The command would be resent forever, and would block
@@ -109,8 +109,8 @@ impl Line {
         self.say(&Up::Want(wanted));
     }
 
-    /// Sets the size of the largest command that the current stream accepts. Until then, commands are sent only
-    /// up to the first that exceeds [`COMMAND_BYTES_PORTABLE`].
+    /// Sets the size of the largest command that the current stream accepts. Until this is called, sending
+    /// stops at the first command that exceeds [`COMMAND_BYTES_PORTABLE`].
     pub fn set_command_bytes_max(&mut self, bytes: usize) {
         self.command_bytes_max = Some(bytes);
     }

@@ -17,10 +17,10 @@ impl Position {
     /// The position before every command.
     pub const START: Position = Position(0);
 
-    /// Returns the position at offset `place` in the entry at `index`.
+    /// Returns the position at `offset` in the entry at `index`.
     #[must_use]
     pub fn new(index: u64, place: u64) -> Position {
-        debug_assert!(place < PLACES, "an entry has no such place");
+        debug_assert!(place < PLACES, "the offset is outside the entry");
         Position(index * PLACES + place)
     }
 

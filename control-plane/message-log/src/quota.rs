@@ -4,9 +4,10 @@
 //!
 //! 1. Once a tenant exceeds its quota, the leader evicts from its largest offline or stalled queues
 //!    ([`crate::query::evictions`]). That takes a scan of all queues, so it runs outside `apply`.
-//! 2. `apply` decides from one queue alone whether that queue is full ([`Quota::allowance`]). This enforces the
-//!    `reject` policy, and bounds the overshoot while the leader's evictions are in flight.
-//! 3. `apply` stops the growth of the log when [`Quotas::disk_room`] is used up, whatever the quotas are.
+//! 2. `apply` decides from one queue alone whether that queue is full ([`TenantQuota::allowance`]). This
+//!    enforces the `reject` policy, and bounds the overshoot while the leader's evictions are in flight.
+//! 3. `apply` stops the growth of the log when [`ClusterQuotas::disk_room`] is used up, regardless of the
+//!    quotas.
 
 use minicbor::{Decode, Encode};
 use revoq_credentials::settings::quota::{
@@ -86,10 +87,12 @@ impl Quota {
         }
     }
 
-    /// The size at which a queue is full while the tenant's `usage` is above the [threshold](Quota::threshold).
+    /// The size at which a queue is full while the tenant's `usage` is above the
+    /// [threshold](TenantQuota::threshold).
     ///
-    /// Offline and stalled queues cannot take the allowance of a queue that is being consumed. With `reject`,
-    /// they share one margin, of which each may take half of the remainder, so small queues are the last to fill.
+    /// Offline and stalled queues cannot use up the allowance of a queue that is being consumed. With
+    /// `reject`, they share one margin, of which each may take half of the remainder, so small queues are the
+    /// last to fill.
     pub(crate) fn allowance(&self, usage: u64, is_consumed: bool) -> u64 {
         let (margin, excess) = (self.margin(), usage.saturating_sub(self.queue_bytes));
         match (self.overflow, is_consumed) {
@@ -110,11 +113,12 @@ pub struct Quotas {
     /// The limit for the messages of all tenants together. It is enforced through `share_bytes`.
     #[n(1)]
     pub total_bytes: u64,
-    /// The max-min fair share of the total: no tenant may use more, and a tenant that uses less is unaffected.
+    /// The max-min fair share of the total: no tenant may use more, and a tenant that uses less is
+    /// unaffected.
     #[n(2)]
     pub share_bytes: u64,
-    /// How many bytes the messages may still grow before a replica runs low on disk space. `apply` counts it
-    /// down, and the leader corrects it from measurements.
+    /// The number of bytes by which the stored messages may grow before a replica runs low on disk space.
+    /// `apply` counts it down, and the leader corrects it from measurements.
     #[n(3)]
     pub disk_room: i64,
 }
@@ -137,8 +141,8 @@ impl DiskSpace {
 }
 
 impl Quotas {
-    /// Derives the limits from the cluster's settings, the replicas' disks and each tenant's usage. Small changes
-    /// in the measurements leave the `previous` values in place, so that an idle log stays idle.
+    /// Derives the limits from the cluster's settings, the replicas' disks and each tenant's usage. Small
+    /// changes in the measurements leave the `previous` values in place, so that an idle log stays idle.
     #[must_use]
     pub fn derive(
         previous: Option<&Quotas>,
@@ -194,7 +198,7 @@ impl Quotas {
     }
 }
 
-/// Returns an automatic limit. It never falls to less than a quarter above `usage`, so that neither an upgrade
+/// Returns an automatic limit. It is never lowered below 125% of `usage`, so that neither an upgrade
 /// nor a smaller disk evicts anything.
 fn automatic(derived: u64, previous: Option<u64>, usage: u64) -> u64 {
     let floor = previous.unwrap_or(u64::MAX).min(usage + usage / 4);
@@ -214,7 +218,8 @@ fn disk_room(disks: &[DiskSpace], previous: Option<i64>) -> i64 {
     }
 }
 
-/// Returns the highest level such that `sizes`, each capped at it, fit in `budget`. `None` if they fit uncapped.
+/// Returns the highest level such that `sizes`, each capped at it, fit in `budget`. `None` if they fit
+/// uncapped.
 pub(crate) fn level(sizes: &mut [u64], mut budget: u64) -> Option<u64> {
     sizes.sort_unstable();
     for (smaller, size) in sizes.iter().enumerate() {

@@ -17,7 +17,7 @@ pub(crate) struct SessionRow {
     /// The process that holds the connection, or `None` while the client is offline.
     #[n(2)]
     pub(crate) holder: Option<Process>,
-    /// As in [`Claim`](crate::Claim).
+    /// As in [`ClaimCommand`](crate::ClaimCommand).
     #[n(3)]
     pub(crate) expiry_s: u32,
     /// When the offline session expires, in ms. `None` means never.
@@ -32,7 +32,7 @@ pub(crate) struct SessionRow {
     /// The will to publish unless the client reconnects in time.
     #[n(7)]
     pub(crate) will: Option<WillRow>,
-    /// As in [`Detach`](crate::Detach).
+    /// As in [`DetachCommand`](crate::DetachCommand).
     #[n(8)]
     pub(crate) streams_opened: u32,
     /// The sequence number of the latest claim command, so that a resent claim gets its result again.
@@ -55,7 +55,8 @@ pub(crate) struct WillRow {
     /// When the will fires, in ms. Set while the client is offline, or after a takeover.
     #[n(2)]
     pub(crate) due: Option<u64>,
-    /// Set after a takeover under [`Rule::AuthorizeWills`](crate::Rule::AuthorizeWills): the session row then describes the new connection.
+    /// Set after a takeover under [`UpgradeRule::AuthorizeWills`](crate::UpgradeRule::AuthorizeWills): the
+    /// session row then describes the new connection.
     #[n(3)]
     pub(crate) author: Option<Author>,
 }
@@ -116,15 +117,15 @@ pub(crate) struct ProgressRow {
     /// Messages in flight to the client, in order.
     #[n(3)]
     pub(crate) exchanges: Vec<Exchange>,
-    /// The session's shared subscriptions, by [`crate::Subscribe::group`], with its queue
+    /// The session's shared subscriptions, by [`crate::SubscribeCommand::group`], with its queue
     /// in each.
     #[n(4)]
     pub(crate) groups: Vec<(u64, Position)>,
     /// The claim of the connection that was taken over. Its node may still report progress until the new
-    /// connection first does.
+    /// connection sends its first report.
     #[n(5)]
     pub(crate) before: Option<Position>,
-    /// Recorded under [`Rule::Quotas`](crate::Rule::Quotas).
+    /// Recorded under [`UpgradeRule::Quotas`](crate::UpgradeRule::Quotas).
     #[n(6)]
     pub(crate) activity: Option<Activity>,
 }
@@ -151,7 +152,8 @@ pub(crate) struct SubscriptionRow {
     /// The subscription receives the messages after this position.
     #[n(2)]
     pub(crate) since: Position,
-    /// As in [`Subscribe`](crate::Subscribe): the filter is a shared subscription, and the queue is this member's own.
+    /// As in [`SubscribeCommand`](crate::SubscribeCommand): the filter is a shared subscription, and the
+    /// queue belongs to this member.
     #[n(3)]
     pub(crate) group: Option<u64>,
     /// Retained messages after this topic have yet to be read for the subscription.
@@ -160,7 +162,7 @@ pub(crate) struct SubscriptionRow {
     /// The queue of the retained messages that were read, if there were any.
     #[n(5)]
     pub(crate) fetched: Option<Position>,
-    /// The messages that the queue had evicted and rejected before the session subscribed, if any.
+    /// The queue's counts of evicted and rejected messages when the session subscribed, unless both were 0.
     #[n(6)]
     pub(crate) drops_before: Option<(u64, u64)>,
 }
@@ -185,8 +187,8 @@ pub(crate) struct GroupRow {
     pub(crate) passing_on: Option<Position>,
 }
 
-/// A queue: of a filter with persistent subscribers, of one member of a shared subscription, or of the retained
-/// messages read for a subscription.
+/// A queue: of a filter with persistent subscribers, of one member of a shared subscription, or of the
+/// retained messages read for a subscription.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FilterRow {
     /// The number of the queue. A filter gets a new number if it is subscribed to again after its last
@@ -209,7 +211,7 @@ pub(crate) struct FilterRow {
     /// The number of messages enqueued before `first`.
     #[n(5)]
     pub(crate) before: u64,
-    /// Added at the first use of the queue under [`Rule::Quotas`](crate::Rule::Quotas).
+    /// Added at the first use of the queue under [`UpgradeRule::Quotas`](crate::UpgradeRule::Quotas).
     #[n(6)]
     pub(crate) tally: Option<Tally>,
 }
@@ -220,7 +222,7 @@ pub(crate) struct Tally {
     /// The total bytes ever charged to the queue.
     #[n(0)]
     pub(crate) bytes: u64,
-    /// The bytes charged before [`FilterRow::first`].
+    /// The bytes charged before [`QueueRow::first`].
     #[n(1)]
     pub(crate) bytes_before: u64,
     /// The number of messages enqueued before bytes were counted.
@@ -356,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_from_before_they_told_since_when_they_wait_are_read() {
+    fn session_rows_are_decoded_with_and_without_the_offline_time() {
         let mut session = SessionRow {
             number: Position(1),
             claim: Position(2),
@@ -373,7 +375,7 @@ mod tests {
         for (away, fields) in [(None, 10), (Some(7), 11)] {
             session.away = away;
             let row = revoq_rows::encode(&session);
-            assert_eq!(row[0], 0x80 + fields, "a list of so many fields");
+            assert_eq!(row[0], 0x80 + fields, "the length of the CBOR array");
             assert_eq!(revoq_rows::decode_row(b"S", &row), Ok(session.clone()));
         }
     }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shapes_tell_names_from_wildcards() {
+    fn shapes_distinguish_literal_levels_from_wildcards() {
         for (filter, expected) in
             [("a", "n"), ("a/+/b/#", "n+n#"), ("#", "#"), ("/+", "n+"), ("$SYS/#", "n#")]
         {
@@ -75,9 +75,9 @@ mod tests {
     proptest! {
         /// Compares with the standard's level-by-level matching rules.
         #[test]
-        fn a_filter_is_found_exactly_if_it_matches(
-            topic in levels(&["a", "b", "", "$x"]).prop_filter("no topic", |topic| !topic.is_empty()),
-            filter in levels(&["a", "b", "", "$x", "+"]).prop_filter("no filter", |filter| !filter.is_empty()),
+        fn a_filter_is_found_if_and_only_if_it_matches(
+            topic in levels(&["a", "b", "", "$x"]).prop_filter("empty", |topic| !topic.is_empty()),
+            filter in levels(&["a", "b", "", "$x", "+"]).prop_filter("empty", |filter| !filter.is_empty()),
             is_open in any::<bool>(),
         ) {
             let filter = if is_open { format!("{filter}/#") } else { filter };

@@ -36,7 +36,7 @@ pub(crate) struct Transaction<'a> {
     tenants: BTreeMap<String, Tenant>,
 }
 
-/// See [`Transaction::tenants`].
+/// The cached rows of a tenant. See [`Transaction::tenants`].
 #[derive(Default)]
 pub(crate) struct Tenant {
     pub(crate) sums: Sums,
@@ -44,7 +44,7 @@ pub(crate) struct Tenant {
     has_new_shapes: bool,
     /// Read at first use.
     settings: Option<QuotaSettings>,
-    /// The drops of this entry.
+    /// The numbers of messages that this entry has evicted and rejected.
     evicted: u64,
     rejected: u64,
 }
@@ -73,7 +73,7 @@ impl<'a> Transaction<'a> {
         })
     }
 
-    /// How many positions are left.
+    /// The number of unallocated positions in the entry.
     pub(crate) fn places(&self) -> u64 {
         PLACES - self.place
     }
@@ -144,7 +144,7 @@ impl<'a> Transaction<'a> {
             let shapes = self.row(&keys::shapes(name))?.unwrap_or_default();
             self.tenants.insert(name.to_owned(), Tenant { sums, shapes, ..Tenant::default() });
         }
-        Ok(self.tenants.get_mut(name).expect("it was put there"))
+        Ok(self.tenants.get_mut(name).expect("the tenant was just cached"))
     }
 
     /// Returns a tenant's usage counters. The caller must update them with every row that they count.
@@ -183,7 +183,7 @@ impl<'a> Transaction<'a> {
         Ok(Some(quotas.of(tenant.settings.insert(settings), &tenant.sums)))
     }
 
-    /// Whether the replicas have room for `bytes` more, if they may go `overdraft` bytes beyond it.
+    /// Whether `bytes` more fit in the replicas' disk budget, which may be exceeded by `overdraft` bytes.
     pub(crate) fn fits_on_disk(&self, bytes: u64, overdraft: i64) -> bool {
         self.quotas.is_none_or(|quotas| quotas.disk_room.saturating_sub_unsigned(bytes) >= -overdraft)
     }

@@ -10,7 +10,7 @@ pub(crate) const FRAME_BYTES: usize = 64 * 1024;
 /// From a broker node to the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Up<'b> {
-    /// Commands numbered from `first`, encoded as in a [`crate::Batch`].
+    /// Commands numbered from `first`, encoded as in a [`crate::CommandBatch`].
     #[n(0)]
     Commands {
         /// The sequence number of the first command.
@@ -70,12 +70,13 @@ pub enum Down<'b> {
         #[n(2)]
         filters: Vec<Position>,
         /// The message, in the `revoq-message` wire format. Empty if it exceeds
-        /// [`crate::COMMAND_BYTES_PORTABLE`]: sessions then read it in a page, within the memory budget for reads.
+        /// [`crate::COMMAND_BYTES_PORTABLE`]: sessions then read it in a page, within the memory budget for
+        /// reads.
         #[cbor(b(3), with = "minicbor::bytes")]
         message: &'b [u8],
     },
-    /// The response to [`Up::Want`]. The node must read the messages up to this position; later ones are
-    /// pushed.
+    /// The response to [`NodeToLeader::StartDelivery`]. The node must read the messages up to this position;
+    /// later ones are pushed.
     #[n(3)]
     From(#[n(0)] Position),
     /// Whether persistent sessions subscribe to a filter.
@@ -95,7 +96,8 @@ pub enum Down<'b> {
         is_wanted: bool,
     },
     /// The interest of persistent sessions has been sent in full up to this index. The node responds with
-    /// [`Up::Known`]. Before the first such item on a stream, it must assume interest in every topic.
+    /// [`NodeToLeader::AckInterest`]. Before the first such item on a stream, it must assume interest in
+    /// every topic.
     #[n(5)]
     Announced(#[n(0)] u64),
     /// Another connection has taken over the client ID that was claimed at this position.
@@ -114,7 +116,7 @@ pub enum Down<'b> {
         #[cbor(b(2), with = "minicbor::bytes")]
         message: &'b [u8],
     },
-    /// The response to [`Up::Renew`]. The lease runs from when the request was sent.
+    /// The response to [`NodeToLeader::Renew`]. The lease runs from when the request was sent.
     #[n(8)]
     Grant {
         /// The number of the request.

@@ -1,8 +1,8 @@
 //! The key-value interface between a replicated state machine and its store.
 //!
-//! The state machine's logic holds no state of its own. It takes a command and a [`Reader`] of the rows, and
-//! returns [`Write`]s, so the same log of commands produces the same rows on every replica. While a command
-//! is being applied, [`Pending`] buffers its changes so that it can read its own writes.
+//! The state machine's logic holds no state of its own. It takes a command and a [`Reader`] of the rows,
+//! and returns [`Write`]s, so the same log of commands produces the same rows on every replica. While a
+//! command is being applied, [`WriteBuffer`] buffers its changes so that it can read its own writes.
 
 mod codec;
 mod memory;

@@ -144,9 +144,9 @@ mod tests {
         ]);
         let keys = |from: &str, to: &str, limit| {
             let rows =
-                pending.scan(from.as_bytes(), to.as_bytes(), limit, &store).expect("the rows are read");
+                pending.scan(from.as_bytes(), to.as_bytes(), limit, &store).expect("the read succeeds");
             rows.into_iter()
-                .map(|(key, _)| String::from_utf8(key).expect("as it was put"))
+                .map(|(key, _)| String::from_utf8(key).expect("keys are UTF-8"))
                 .collect::<Vec<_>>()
         };
         assert_eq!(pending.get(b"a", &store), Ok(Some(b"a".to_vec())));

@@ -70,7 +70,8 @@ pub(super) fn claim(
     Ok(Outcome::Claimed { session: number, claim: position, is_present })
 }
 
-/// A will that is denied now may be allowed by the time it fires, but only if it is authorized then.
+/// Returns the will to store. A will that is denied now may be allowed by the time it fires, so it is stored
+/// too if wills are authorized when they fire.
 fn stored_will(transaction: &Transaction<'_>, claim: &Claim<'_>) -> Result<Option<WillRow>, ReadError> {
     let will = match claim.denied_will {
         Some(will) if transaction.is_enabled(Rule::AuthorizeWills)? => Some(will),
@@ -244,11 +245,11 @@ pub(super) fn detach(transaction: &mut Transaction<'_>, detach: &Detach<'_>) -> 
     Ok(Outcome::Done)
 }
 
-/// What the end of a connection means for its will.
+/// The treatment of a will when its connection ends.
 #[derive(Clone, Copy)]
 enum WillStanding {
     Void,
-    /// It needs no further decision if it fires with this command.
+    /// The will needs no further decision if it fires with this command.
     Authorized,
     Open,
 }

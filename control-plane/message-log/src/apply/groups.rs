@@ -2,7 +2,8 @@
 //! of the queues.
 //!
 //! Messages queued for an offline member are redistributed to connected members, unless the client may
-//! already have received them with QoS 2 ([MQTT-4.8.2-5]). This runs in timer-driven steps: see [`pass_on`].
+//! already have received them with QoS 2 ([MQTT-4.8.2-5]). This runs in timer-driven steps: see
+//! [`redistribute`].
 
 use bytes::Bytes;
 use revoq_rows::{ReadError, Reader as _, decode_row};
@@ -193,7 +194,8 @@ pub(super) fn next_member(
     Ok(None)
 }
 
-/// The first member in a range of queue numbers. Former members keep their rows until a connected member has taken their messages.
+/// Returns the first member in a range of queue numbers. Former members keep their rows until a connected
+/// member has taken their messages.
 fn first_member(
     transaction: &Transaction<'_>,
     (tenant, group): (&str, u64),
@@ -222,7 +224,7 @@ fn first_member(
     }
 }
 
-/// Schedules [`pass_on`] to run now, starting from the first member.
+/// Schedules [`redistribute`] to run now, starting from the first member.
 fn plan(transaction: &mut Transaction<'_>, tenant: &str, group: u64, row: &mut GroupRow) {
     row.passing_on = Some(Position::START);
     transaction.mark(keys::due(transaction.time, &keys::group(tenant, group)));

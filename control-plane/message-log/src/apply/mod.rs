@@ -1,8 +1,8 @@
 //! Applies log entries. This is the only place where the state changes.
 //!
 //! [`apply`] is a pure function of the rows, the index and the entry, so all replicas compute the same rows.
-//! Replicas of two releases apply the same log, so only a [`crate::Rule`] may change the behavior of an
-//! existing command.
+//! Replicas of two releases apply the same log, so only a [`crate::UpgradeRule`] may change the behavior of
+//! an existing command.
 
 mod claims;
 mod discards;
@@ -43,7 +43,7 @@ pub struct Applied {
 const STEP: usize = 1000;
 /// The positions that a leader command may need: its own, and one for each will that it fires.
 const PLACES_OF_STEP: u64 = STEP as u64 + 1;
-const _: () = assert!(WILLS_MAX <= STEP, "each will that is published takes a position");
+const _: () = assert!(WILLS_MAX <= STEP, "each published will needs a position");
 /// The positions that a broker node's command may need. It ends at most one session, queues a message for
 /// shared subscriptions, or fetches retained messages.
 const PLACES_OF_COMMAND: u64 = 2 + if GROUPS_MAX > FETCHED_MAX { GROUPS_MAX } else { FETCHED_MAX } as u64;
@@ -120,7 +120,7 @@ fn take(
     rejections::record(transaction, to, &rejected)
 }
 
-/// Whether a command may write many more bytes than it has.
+/// Whether a command may write many more bytes than its own size.
 fn copies_messages(command: &Command<'_>) -> bool {
     match command {
         Command::Fetch(_) | Command::Share(_) => true,
@@ -131,7 +131,7 @@ fn copies_messages(command: &Command<'_>) -> bool {
 
 /// Decodes the next command. `Some(None)` means that it is invalid or from a later release, but more commands
 /// may follow.
-#[expect(clippy::option_option, reason = "the end is no command that is not known")]
+#[expect(clippy::option_option, reason = "the end of the batch differs from an unknown command")]
 fn next<'b>(decoder: &mut Decoder<'b>) -> Option<Option<Command<'b>>> {
     let begin = decoder.position();
     if let Ok(command) = decoder.decode() {

@@ -33,8 +33,8 @@ pub(super) fn set_connected(
     Ok(row.groups)
 }
 
-/// Updates the progress of a session. If `is_last_word` is set, a final report from the connection that was
-/// just taken over is also accepted.
+/// Updates the progress of a session. If `is_final_report` is set, a final report from the connection that
+/// was just taken over is also accepted.
 fn change(
     transaction: &mut Transaction<'_>,
     session: &Session<'_>,

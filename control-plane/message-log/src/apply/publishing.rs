@@ -39,8 +39,8 @@ pub(super) fn publish(
         return Ok(Outcome::Published(true));
     }
     let outcome = store_and_share(transaction, tenant, (position, session.number), &message, groups)?;
-    // Record the identifier in the same entry as the message, so that it is published once whatever crashes.
-    // A rejected message ends its exchange.
+    // Record the identifier in the same entry as the message, so that it is published only once, even after a
+    // crash. A rejected message ends its exchange.
     if let (Some(received), Outcome::Published(_)) = (received, outcome) {
         transaction.mark(received);
     }
@@ -66,8 +66,8 @@ fn store_and_share(
     }
 }
 
-/// Whether the next member of one of these shared subscriptions rejects a message. That member loses its turn, so
-/// that it does not block the others.
+/// Whether the next member of one of these shared subscriptions rejects a message. That member loses its
+/// turn, so that it does not block the others.
 fn member_rejects(
     transaction: &mut Transaction<'_>,
     tenant: &str,
@@ -335,8 +335,9 @@ fn retain(
     Ok(())
 }
 
-/// Checks a retained message against the limits, and counts it if it does not fit. `replaced` is the length of the
-/// topic's previous message. A tenant above a lowered quota may still replace messages with ones that are no larger.
+/// Checks a retained message against the limits, and counts it if it does not fit. `replaced` is the length
+/// of the topic's previous message. A tenant above a lowered quota may still replace messages with ones that
+/// are no larger.
 fn may_retain(
     transaction: &mut Transaction<'_>,
     tenant: &str,

@@ -8,12 +8,12 @@ use crate::records::{FilterRow, MessageRow, Queued};
 use crate::transaction::Transaction;
 use crate::{Outcome, Position, keys, quota};
 
-/// A full queue drops one in this many messages at a time, because finding the oldest costs more than
-/// handling a message.
+/// A full queue drops `limit / EVICTION_DIVISOR` extra messages at a time, because finding the oldest costs
+/// more than handling a message.
 const ROOM_PART: u64 = 8;
 
-/// Removes a message from the queues that `is_meant` selects. Returns `true` if no other queue holds it, so
-/// that it is deleted.
+/// Removes a message from the queues that `is_selected` selects. Returns `true` if no other queue holds it,
+/// so that it is deleted.
 pub(super) fn release(
     transaction: &mut Transaction<'_>,
     tenant: &str,

@@ -1,4 +1,4 @@
-//! Admission and eviction under [`Rule::Quotas`]. [`crate::quota`] gives the overview.
+//! Admission and eviction under [`UpgradeRule::Quotas`]. [`crate::quota`] gives the overview.
 
 use revoq_credentials::settings::quota::{Overflow, QuotaSettings};
 use revoq_rows::{ReadError, Reader as _};
@@ -10,22 +10,23 @@ use crate::records::{FilterRow, Queued};
 use crate::transaction::Transaction;
 use crate::{Outcome, Position, Quota, Quotas, Rule, keys};
 
-/// The number of a queue's subscribers that are checked for one that consumes.
+/// The maximum number of subscribers examined to decide whether a queue is being consumed.
 const SUBSCRIBERS_CHECKED: usize = 8;
-/// While disk space is low, a queue that is being consumed accepts messages up to this size. They are usually deleted
-/// before they reach a table file.
+/// While disk space is low, a queue that is being consumed accepts messages until it reaches this size. They
+/// are usually deleted before they reach a table file.
 const LOW_DISK_QUEUE_BYTES: u64 = 1024 * 1024;
 /// The limit for all such queues together.
 const LOW_DISK_OVERDRAFT: i64 = 8 * 1024 * 1024;
-/// A full queue frees a sixteenth of its size at a time, up to this many bytes, because finding its oldest message
-/// costs more than evicting it.
+/// A full queue frees a sixteenth of its size at a time, up to this many bytes, because finding its oldest
+/// message costs more than evicting it.
 const BATCH_BYTES_MAX: u64 = 1024 * 1024;
-/// A queue is measured at least once in this many messages, so that scans start after most of its deleted entries.
+/// A queue is measured at least once in this many messages, so that scans start after most of its deleted
+/// entries.
 const MEASURE_EVERY: u64 = 4096;
 /// The number of queue entries read at a time.
 const CHUNK: usize = 64;
 
-/// A bound on the work of evictions: of one [`Evict`] step, or of all publishes in one entry.
+/// A bound on the work of evictions: of one [`EvictCommand`] step, or of all publishes in one entry.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Budget {
     messages: usize,
@@ -40,12 +41,12 @@ impl Budget {
     }
 }
 
-/// How a message is treated by a queue that rejects it.
+/// The handling of a message that a queue rejects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// The publisher can be told, so the message goes to all of its queues or to none: see [`rejects`].
+    /// The publisher can be notified, so the message goes to all of its queues or to none: see [`rejects`].
     AllOrNone,
-    /// Nobody can be told, so only that queue misses the message.
+    /// No publisher can be notified, so only the rejecting queue misses the message.
     BestEffort,
     /// The message was queued already and takes no additional space, so no limit applies.
     Moved,
@@ -189,7 +190,7 @@ fn compare(
     })
 }
 
-/// Runs one step of [`crate::Command::Evict`].
+/// Runs one step of [`crate::LogCommand::Evict`].
 pub(super) fn evict(transaction: &mut Transaction<'_>, evict: &Evict) -> Result<Outcome, ReadError> {
     let Evict { tenant, keep_bytes, queues } = evict;
     let mut budget = Budget::FULL;
@@ -213,8 +214,8 @@ pub(super) fn evict(transaction: &mut Transaction<'_>, evict: &Evict) -> Result<
     Ok(Outcome::Done)
 }
 
-/// Evicts the oldest messages of a measured queue until it is empty, the budget is spent, or `is_enough` holds for
-/// the queue and the tenant's usage.
+/// Evicts the oldest messages of a measured queue until it is empty, the budget is spent, or `is_enough`
+/// holds for the queue and the tenant's usage.
 fn evict_oldest(
     transaction: &mut Transaction<'_>,
     tenant: &str,

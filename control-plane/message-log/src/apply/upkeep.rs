@@ -39,8 +39,8 @@ pub(super) fn perform(
 }
 
 /// Makes `process` the current process of its node. A process numbers its commands from 1. In-flight commands
-/// of the previous process are ignored unless it is greeted again. That happens when the stream of an exited
-/// process opens late and briefly displaces the live one.
+/// of the previous process are ignored unless it is registered again. That happens when the stream of an
+/// exited process opens late and briefly displaces the live one.
 fn greet(transaction: &mut Transaction<'_>, process: Process) -> Result<Outcome, ReadError> {
     let key = keys::node(process.node);
     let known = transaction.row::<NodeRow>(&key)?;

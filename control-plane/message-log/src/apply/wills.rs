@@ -1,7 +1,7 @@
 //! Wills, from the moment they fire until they are published or dropped.
 //!
-//! Whether a client may publish depends on the state of another Raft group, which `apply` must not read. So a will that fires
-//! becomes *pending*, and the leader commits its decision as a command.
+//! Whether a client may publish depends on the state of another Raft group, which `apply` must not read. A
+//! will that fires therefore becomes *pending*, and the leader commits its decision as a command.
 
 use bytes::{Bytes, BytesMut};
 use revoq_message::{Epoch, Message, Tick};
@@ -12,7 +12,7 @@ use crate::records::{Author, PendingWillRow, SpokenRow};
 use crate::transaction::Transaction;
 use crate::{Client, Effect, Fingerprint, Outcome, Position, Rule, WILLS_MAX, WillDecision, keys};
 
-/// The client of the session with this key.
+/// Returns the client of the session with this key, as the author of a will.
 pub(super) fn author(session: &[u8], fingerprints: &[Fingerprint]) -> Result<Author, ReadError> {
     let Client { device, id, .. } = keys::client(session)?;
     Ok(Author { device: device.to_owned(), client_id: id.to_owned(), fingerprints: fingerprints.to_vec() })
@@ -51,7 +51,8 @@ pub(super) fn fire_as(
     Ok(())
 }
 
-/// Tells the leader if a client that claims its id has a pending will, which must precede what the new connection publishes.
+/// Notifies the leader if a connecting client has a pending will, which must precede the new connection's
+/// messages.
 pub(super) fn report_pending(
     transaction: &mut Transaction<'_>,
     client: &Client<'_>,
@@ -61,7 +62,8 @@ pub(super) fn report_pending(
     Ok(())
 }
 
-/// Only the first decision on a will counts: a new leader may repeat its predecessor's.
+/// Publishes or drops pending wills. Only the first decision on a will counts, because a new leader may
+/// repeat its predecessor's decisions.
 pub(super) fn decide(
     transaction: &mut Transaction<'_>,
     decisions: &[WillDecision],
@@ -88,8 +90,8 @@ pub(super) fn decide(
     Ok(Outcome::Done)
 }
 
-/// Publishes a will to persistent sessions, and has a broker node publish it to the others. Its expiry interval begins now (MQTT 5.0
-/// section 3.1.3.2.4).
+/// Publishes a will to persistent sessions, and has a broker node publish it to the others. Its expiry
+/// interval begins now (MQTT 5.0 section 3.1.3.2.4).
 pub(super) fn publish(transaction: &mut Transaction<'_>, tenant: &str, will: &[u8]) -> Result<(), ReadError> {
     let Some(will) = decode(will) else { return Ok(()) };
     let mut message = BytesMut::new();

@@ -171,21 +171,21 @@ mod tests {
     }
 
     #[test]
-    fn while_little_comes_entries_are_apart() {
+    fn small_entries_are_spaced_by_the_minimum_interval() {
         let (mut inbox, begun) = (Inbox::new(1), Duration::from_secs(1));
         let is_begun = |inbox: &mut Inbox, now| inbox.next_entry(now, 0, LIMITS).is_some();
         inbox.push(FROM, 1, 1, &[0]);
-        assert!(is_begun(&mut inbox, begun), "after a silence at once");
+        assert!(is_begun(&mut inbox, begun), "an idle leader submits at once");
         inbox.push(FROM, 2, 1, &[0]);
-        assert!(!is_begun(&mut inbox, begun + GAP), "the one before is under way");
-        assert_eq!(inbox.next_timeout(), None, "its landing comes first");
+        assert!(!is_begun(&mut inbox, begun + GAP), "the previous entry is in flight");
+        assert_eq!(inbox.next_timeout(), None, "no timeout while an entry is in flight");
         inbox.landed();
-        assert!(!is_begun(&mut inbox, begun), "too soon");
+        assert!(!is_begun(&mut inbox, begun), "the minimum interval has not passed");
         assert_eq!(inbox.next_timeout(), Some(begun + GAP));
         inbox.push(FROM, 3, FULL_ENOUGH, &[0]);
-        assert!(is_begun(&mut inbox, begun), "it is full enough");
+        assert!(is_begun(&mut inbox, begun), "a large batch is submitted at once");
         inbox.landed();
-        assert_eq!(inbox.next_timeout(), None, "nothing waits");
+        assert_eq!(inbox.next_timeout(), None, "no commands are queued");
         inbox.push(FROM, 3 + FULL_ENOUGH, 1, &[0]);
         assert!(is_begun(&mut inbox, begun + GAP));
     }

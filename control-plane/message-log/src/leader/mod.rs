@@ -2,9 +2,9 @@
 //! entries.
 //!
 //! ```text
-//!  broker nodes ── commands ──▶ Inbox ──▶ Entry ──▶ log
-//!       ▲                                            │
-//!       └── responses, messages, interest ◀── Desk ◀─┘ effects
+//!  broker nodes ── commands ──▶ EntryBatcher ──▶ MessageLogEntry ──▶ log
+//!       ▲                                                             │
+//!       └── responses, messages, interest ◀── LogLeader ◀─────────────┘ effects
 //! ```
 //!
 //! Commands are packed as received, without being decoded. The next entry fills while the previous one is in
@@ -40,9 +40,10 @@ const REPLACED_AFTER: Duration = Duration::from_secs(1);
 /// An action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Read every filter that persistent sessions use, and pass them to [`Desk::announce`] for this node.
+    /// Read every filter that persistent sessions use, and pass them to [`LogLeader::announce`] for this
+    /// node.
     Announce(u64),
-    /// Confirm leadership with a quorum, then call [`Desk::proved`].
+    /// Confirm leadership with a quorum, then call [`LogLeader::handle_proof`].
     Prove,
 }
 
@@ -52,9 +53,9 @@ pub enum Output {
 /// # Contract
 ///
 /// `handle_*` and similar methods take an event and a monotonic time. The driver then drains the outputs: it
-/// calls [`Desk::next_entry`] until `None` and submits the entries in order, calls
-/// [`Desk::poll`] until `None`, and calls [`Desk::take_frame`] for each node that has room.
-/// [`Desk::next_timeout`] returns when to call [`Desk::handle_timeout`].
+/// calls [`LogLeader::next_entry`] until `None` and submits the entries in order, calls
+/// [`LogLeader::poll`] until `None`, and calls [`LogLeader::take_frame`] for each node that has room.
+/// [`LogLeader::next_timeout`] returns when to call [`LogLeader::handle_timeout`].
 #[derive(Debug)]
 pub struct Desk {
     now: Moment,
@@ -97,7 +98,8 @@ struct Answer {
     outcome: Outcome,
 }
 
-/// These leases have no grace period: without a lease, a node relies on nothing that it knows.
+/// These leases have no grace period: without a lease, a node must not rely on the interest that it has
+/// received.
 fn terms(lease: Duration) -> Terms {
     Terms { lease, grace: StaleGrace::Bounded(Duration::ZERO) }
 }
@@ -251,7 +253,7 @@ impl Desk {
         }
     }
 
-    /// Handles the result of [`Output::Prove`]. `proof` is `None` if no quorum responded.
+    /// Handles the result of [`LeaderAction::ConfirmLeadership`]. `proof` is `None` if no quorum responded.
     pub fn proved(&mut self, now: Moment, proof: Option<Proof>) {
         self.advance(now);
         if let Some(batch) = self.proving.take() {
@@ -307,13 +309,13 @@ impl Desk {
     }
 
     /// Sends a node the claims of the connections that it holds. Call before the final
-    /// [`Desk::announce`].
+    /// [`LogLeader::announce`].
     pub fn announce_claims(&mut self, node: u64, claims: Vec<Position>) {
         self.send(node, &Down::Held(claims));
     }
 
     /// Sends a node the shared subscriptions with persistent members. Call before the final
-    /// [`Desk::announce`].
+    /// [`LogLeader::announce`].
     pub fn announce_groups<'a>(
         &mut self,
         node: u64,
@@ -346,7 +348,7 @@ impl Desk {
                 self.inbox.settle(*number, *outcome);
             }
             Effect::Answer { to: Some(to), number, position, outcome } => {
-                self.answer(Answer { to: *to, number: *number, position: *position, outcome: *outcome });
+                self.respond(Answer { to: *to, number: *number, position: *position, outcome: *outcome });
             }
             Effect::Gap { to, expected } => {
                 if self.process(to.node) == Some(*to) {
@@ -439,7 +441,7 @@ impl Desk {
         }
     }
 
-    fn answer(&mut self, answer: Answer) {
+    fn respond(&mut self, answer: Answer) {
         let (taken_over, pending_will) = (self.taken_over.take(), self.pending_will.take());
         if self.process(answer.to.node) != Some(answer.to) {
             return;
@@ -489,7 +491,7 @@ impl Desk {
     }
 
     /// Checks the processes that hold connections, as returned by [`crate::query::processes`].
-    /// Those that are lost give up their connections.
+    /// The clients of lost processes are marked offline.
     pub fn handle_holders(&mut self, now: Moment, holders: impl IntoIterator<Item = Process>) {
         self.advance(now);
         for holder in holders {
@@ -511,7 +513,8 @@ impl Desk {
         }
     }
 
-    /// Enqueues one of the leader's own commands, such as [`Command::Tick`] or [`Command::DecideWills`].
+    /// Enqueues one of the leader's own commands, such as [`LogCommand::Tick`] or
+    /// [`LogCommand::DecideWills`].
     pub fn command(&mut self, command: &Command<'_>) {
         self.inbox.push_own(command);
     }
@@ -553,12 +556,12 @@ impl Desk {
         self.streams.get_mut(&node)?.take_frame(applied)
     }
 
-    /// Returns the nodes for which [`Desk::take_frame`] has a frame.
+    /// Returns the nodes for which [`LogLeader::take_frame`] has a frame.
     pub fn ready(&self) -> impl Iterator<Item = u64> + '_ {
         self.streams.iter().filter(|(_, stream)| stream.has_frame()).map(|(node, _)| *node)
     }
 
-    /// When [`handle_timeout`](Desk::handle_timeout) is due.
+    /// When [`handle_timeout`](LogLeader::handle_timeout) is due.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Moment> {
         let interest = self.fenced.front().map(|(interest, _)| *interest);

@@ -18,7 +18,7 @@ const PAGE: usize = 1000;
 /// A persistent session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kept {
-    /// Its number.
+    /// The session number.
     pub number: Position,
     /// The process that holds the connection, or `None` if the client is offline.
     pub holder: Option<Process>,
@@ -57,8 +57,8 @@ pub struct Backlog {
 /// Returns, in order, up to `limit` devices of a tenant that have a session with the client ID `id`.
 /// Anonymous clients have an empty device name.
 ///
-/// The search starts after the device `after`. It examines `looks` sessions or slightly more, and subtracts
-/// them from `looks`. If it stops early, it also returns the device after which to continue.
+/// The search starts after the device `after`. It examines `scan_budget` sessions or slightly more, and
+/// subtracts them from `scan_budget`. If it stops early, it also returns the device after which to continue.
 ///
 /// # Errors
 /// Fails if a row cannot be read, as do the functions below.

@@ -34,7 +34,7 @@ pub use wills::{PendingWill, pending_wills};
 /// A stored session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
-    /// Its number.
+    /// The session number.
     pub number: Position,
     /// The position of the latest claim.
     pub claim: Position,
@@ -42,14 +42,14 @@ pub struct Stored {
     pub holder: Option<Process>,
     /// When the offline session expires, in ms. `None` if it never expires or the client is connected.
     pub ends: Option<u64>,
-    /// The number of data streams that the session has ever opened.
+    /// The total number of data streams that the session has opened.
     pub streams_opened: u32,
 }
 
 /// The state needed to resume a persistent session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Resumed {
-    /// Its subscriptions.
+    /// The session's subscriptions.
     pub subscriptions: Vec<Subscription>,
     /// The packet identifiers of the client's QoS 2 publishes that await PUBREL.
     pub received: Vec<u16>,

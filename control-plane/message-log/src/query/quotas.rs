@@ -13,7 +13,7 @@ use crate::quota::level;
 use crate::records::{FilterRow, GroupRow, SessionRow, SubscriptionRow};
 use crate::{Position, Quota, Quotas, keys};
 
-/// The approximate maximum size of an [`Evict`] command.
+/// The approximate maximum size of an [`EvictCommand`], in bytes.
 const EVICT_BYTES_MAX: usize = 64 * 1024;
 
 /// The messages that a queue has lost to a quota.
@@ -36,9 +36,9 @@ pub struct Queue {
     pub subscribers: u64,
     /// The device and client ID, if exactly one session reads the queue.
     pub client: Option<(String, String)>,
-    /// The state of the subscriber that keeps up worst.
+    /// The worst state among the queue's subscribers.
     pub consumer: Consumer,
-    /// The number of messages from the oldest queued one on.
+    /// The number of messages, including finished ones that are newer than the oldest queued message.
     pub messages: u64,
     /// The bytes charged for those messages.
     pub bytes: u64,
@@ -67,7 +67,7 @@ impl FilterRow {
     }
 }
 
-/// Returns the committed limits, or `None` before the first [`crate::Command::SetQuotas`].
+/// Returns the committed limits, or `None` before the first [`crate::LogCommand::SetQuotas`].
 ///
 /// # Errors
 /// Fails if a row cannot be read, as do the functions below.
@@ -102,8 +102,9 @@ pub fn needs_eviction(reader: &dyn Reader, tenant: &str) -> Result<bool, ReadErr
 
 /// Calls `each` with the commands that bring a tenant back within its quota at log time `time`.
 ///
-/// Offline and stalled queues are cut to a common size, so the largest lose most and small ones nothing. Queues that
-/// are being consumed are cut in the same way, but only once they leave the others less than an eighth of the quota.
+/// Offline and stalled queues are trimmed to a common size, so the largest lose the most and small ones lose
+/// nothing. Queues that are being consumed are trimmed in the same way, but only once they leave the others
+/// less than an eighth of the quota.
 pub fn evictions(
     reader: &dyn Reader,
     tenant: &str,
@@ -136,7 +137,7 @@ pub fn evictions(
     Ok(())
 }
 
-/// Returns the sizes to which to cut the queues that are not being consumed, and those that are.
+/// Returns two target sizes: for offline or stalled queues, and for queues that are being consumed.
 fn levels(reader: &dyn Reader, tenant: &str, time: u64) -> Result<Option<[Option<u64>; 2]>, ReadError> {
     let (Some(quota), true) = (quota(reader, tenant)?, needs_eviction(reader, tenant)?) else {
         return Ok(None);
@@ -202,7 +203,7 @@ pub fn largest_queues(
     let clients = clients(reader, tenant, largest.iter().filter_map(|queue| queue.row.only).collect())?;
     let describe = |queue: &Measured| -> Result<Queue, ReadError> {
         let client = queue.row.only.and_then(|only| clients.get(&only));
-        // A session that has been offline since before `Rule::Quotas` has no recorded activity.
+        // A session that has been offline since before `UpgradeRule::Quotas` has no recorded activity.
         let is_offline = client.is_some_and(|(_, is_connected)| !is_connected);
         let (filter, is_retained) = filter_of(reader, tenant, &queue.key)?;
         Ok(Queue {
@@ -250,8 +251,9 @@ fn filter_of(reader: &dyn Reader, tenant: &str, key: &[u8]) -> Result<(String, b
     })
 }
 
-/// Returns the messages that the queues of a session's subscriptions have lost since it subscribed. If several
-/// sessions share a queue, this includes messages that the session had received before they were evicted.
+/// Returns the messages that the queues of a session's subscriptions have lost since it subscribed. If
+/// several sessions share a queue, this includes messages that the session had received before they were
+/// evicted.
 pub fn drops(reader: &dyn Reader, tenant: &str, session: Position) -> Result<Drops, ReadError> {
     let below = keys::subscriptions(tenant, session);
     let (skip, mut sum) = (below.len(), Drops::default());

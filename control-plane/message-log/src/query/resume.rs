@@ -32,8 +32,8 @@ pub fn in_flight(reader: &dyn Reader, tenant: &str, session: Position) -> Result
     Ok(resumed)
 }
 
-/// Returns a session's subscriptions after the filter `after`, up to the one that brings them to `bytes_max`,
-/// and whether that limit was reached.
+/// Returns a session's subscriptions after the filter `after`, stopping once their total size reaches
+/// `bytes_max`. Also returns whether that limit was reached.
 ///
 /// # Errors
 /// Fails if a row cannot be read.

@@ -43,7 +43,7 @@ impl Retained {
     /// Fails if this release does not know the message's wire format.
     pub fn content(&self) -> Result<Content, ReadError> {
         let message = Message::decode(&mut Bytes::copy_from_slice(&self.message), Epoch(0));
-        let message = message.map_err(|error| ReadError(format!("a retained message: {error}")))?;
+        let message = message.map_err(|error| ReadError(format!("invalid retained message: {error}")))?;
         let payload = message.payload().clone();
         Ok(Content { received: received(&self.message), qos: message.qos() as u8, payload })
     }
@@ -57,8 +57,8 @@ pub(super) fn received(message: &[u8]) -> u64 {
 }
 
 /// Returns up to `limit` retained messages that match a filter, starting after the topic `after`. The page is
-/// also limited in bytes, and may be empty. Also returns the topic after which the next page starts, or `None`
-/// if this is the last page.
+/// also limited in bytes, and may be empty. Also returns the topic after which the next page starts, or
+/// `None` if this is the last page.
 ///
 /// `apply` depends on the result for a `limit` of 1, which therefore must not change.
 ///
@@ -151,6 +151,6 @@ fn names(filter: &TopicFilter) -> Vec<u8> {
 
 fn topic(levels: &[u8]) -> Result<Topic, ReadError> {
     let topic: Vec<u8> = levels.iter().map(|byte| if *byte == 0 { b'/' } else { *byte }).collect();
-    let name = |_| ReadError(format!("a retained message has the topic {}", levels.escape_ascii()));
+    let name = |_| ReadError(format!("invalid retained topic {}", levels.escape_ascii()));
     Topic::try_from(Bytes::from(topic)).map_err(name)
 }

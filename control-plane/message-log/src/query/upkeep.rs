@@ -61,7 +61,7 @@ pub fn unspoken(reader: &dyn Reader, limit: usize) -> Result<Vec<Unspoken>, Read
     scan_page(reader, &from, &to, limit)?.iter().map(unspoken).collect()
 }
 
-/// Whether [`crate::Command::Tick`] has work to do at `time`, in ms.
+/// Whether [`crate::LogCommand::Tick`] has work to do at `time`, in ms.
 ///
 /// # Errors
 /// Fails if a row cannot be read.

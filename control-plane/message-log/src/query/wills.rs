@@ -17,7 +17,8 @@ pub struct PendingWill {
     pub position: Position,
     /// The name of the tenant.
     pub tenant: String,
-    /// `None` if its connection was taken over before [`Rule::AuthorizeWills`](crate::Rule::AuthorizeWills) was enabled.
+    /// The client that left the will. `None` if its connection was taken over before
+    /// [`UpgradeRule::AuthorizeWills`](crate::UpgradeRule::AuthorizeWills) was enabled.
     pub author: Option<Author>,
     /// The will message.
     pub message: Arc<Message>,
@@ -34,7 +35,7 @@ pub fn pending_wills(reader: &dyn Reader, after: Position) -> Result<Vec<Pending
     let pending = |(key, row): (Vec<u8>, Vec<u8>)| {
         let PendingWillRow { tenant, author, message } = decode_row(&key, &row)?;
         let message = Message::decode(&mut Bytes::from(message), Epoch(0));
-        let message = message.map_err(|error| ReadError(format!("a pending will: {error}")))?;
+        let message = message.map_err(|error| ReadError(format!("invalid pending will: {error}")))?;
         Ok(PendingWill { position: keys::last_number(&key)?, tenant, author, message: Arc::new(message) })
     };
     rows.into_iter().map(pending).collect()

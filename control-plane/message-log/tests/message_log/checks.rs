@@ -106,7 +106,7 @@ pub(crate) fn check(store: &MemoryStore) {
     let mut tables = Tables::new();
     for (key, value) in store.rows() {
         let end = key.iter().position(|byte| *byte == 0).expect("a zero byte ends the tenant's name");
-        let tenant = str::from_utf8(&key[..end]).expect("names are text");
+        let tenant = str::from_utf8(&key[..end]).expect("tenant names are UTF-8");
         tables.entry((tenant, key[end + 1])).or_default().insert(&key[end + 2..], value);
     }
     let names: BTreeSet<&str> =
@@ -132,7 +132,7 @@ pub(crate) fn check(store: &MemoryStore) {
     assert_eq!(
         indexes.filter(is_of_session).collect::<BTreeSet<_>>(),
         indexed,
-        "the indexes are the sessions'"
+        "the indexes match the sessions"
     );
 }
 
@@ -146,11 +146,11 @@ impl Tenant<'_> {
     }
 
     fn rows<'a, T: Decode<'a, ()>>(&'a self, table: u8) -> impl Iterator<Item = (&'a [u8], T)> {
-        self.table(table).map(|(key, value)| (key, decode_row(key, value).expect("a row of its table")))
+        self.table(table).map(|(key, value)| (key, decode_row(key, value).expect("the row is valid")))
     }
 
     fn check_sums(&self, store: &MemoryStore) {
-        let sums = query::sums(store, self.name).expect("the rows are read");
+        let sums = query::sums(store, self.name).expect("the read succeeds");
         let queued = self.rows::<MessageRow<'_>>(b'M').map(|(_, row)| row.message.len() as u64);
         let retained = self.rows::<RetainedRow<'_>>(b'R').map(|(_, row)| row.message.len() as u64);
         let (queued, retained): (Vec<_>, Vec<_>) = (queued.collect(), retained.collect());
@@ -173,7 +173,7 @@ impl Tenant<'_> {
             assert!(!places.is_empty(), "message {} is in no queue", number(key));
             named.extend(places);
         }
-        assert_eq!(queues, named, "what is in a queue is there");
+        assert_eq!(queues, named, "each queue entry has its message");
         let filters = [b'F', b'B'].into_iter().flat_map(|table| self.rows::<FilterRow>(table));
         let fetched = self.rows::<SubscriptionRow>(b'U').filter_map(|(_, row)| row.fetched);
         let filters = filters.map(|(_, row)| row.number).chain(fetched);
@@ -189,7 +189,7 @@ impl Tenant<'_> {
             let Some(tally) = row.tally else { continue };
             let mut offset = tally.bytes_before;
             for (key, entry) in self.table(b'Q').filter(|(key, _)| number(key) == row.number) {
-                // Entries from before the rule have no byte count.
+                // Entries from before quotas were in force have no byte count.
                 let Ok((_, before, _)) = decode_row::<(u64, u64, u64)>(key, entry) else { continue };
                 assert!(before >= offset && number(&key[8..]) >= row.first, "the entry is counted");
                 offset = before + costs[&number(&key[8..])];
@@ -208,7 +208,7 @@ impl Tenant<'_> {
         let mut shapes = BTreeMap::new();
         let mut filters = BTreeSet::new();
         for (key, row) in self.rows::<FilterRow>(b'F') {
-            let sessions = subscribers.get(&(row.number, key)).expect("somebody subscribes to each filter");
+            let sessions = subscribers.get(&(row.number, key)).expect("each filter has a subscriber");
             let only = sessions.first().copied().filter(|_| sessions.len() == 1);
             assert_eq!((row.subscribers, row.only), (sessions.len() as u64, only), "subscribers");
             let level = |level: &[u8]| if level == b"+" || level == b"#" { level[0] as char } else { 'n' };
@@ -221,7 +221,7 @@ impl Tenant<'_> {
         let known = self.table(b'V').map(|(key, _)| (number(key), number(&key[8..])));
         let each =
             subscribers.iter().flat_map(|((filter, _), sessions)| sessions.iter().map(|one| (*filter, *one)));
-        assert_eq!(known.collect::<BTreeSet<_>>(), each.collect::<BTreeSet<_>>(), "who subscribes");
+        assert_eq!(known.collect::<BTreeSet<_>>(), each.collect::<BTreeSet<_>>(), "subscriber index");
     }
 
     /// Checks the members of shared subscriptions, and which of them are connected.
@@ -233,14 +233,14 @@ impl Tenant<'_> {
         let subscribed = subscribed
             .filter_map(|(key, row)| Some(((row.group?, row.filter?), Some(number(key)))))
             .collect();
-        assert_eq!(members, subscribed, "members subscribe, and subscribers are members");
+        assert_eq!(members, subscribed, "the members match the shared subscriptions");
         let present: BTreeSet<_> = self.table(b'Y').map(|(key, _)| of(key)).collect();
         let held = self.rows::<SessionRow>(b'S').filter(|(_, row)| row.holder.is_some());
         let held: BTreeSet<_> = held.map(|(_, row)| row.number).collect();
         let is_held = |session: &Option<Position>| session.is_some_and(|session| held.contains(&session));
         let connected = members.iter().filter(|(_, session)| is_held(session)).map(|(member, _)| *member);
         let (connected, members) = (connected.collect(), members.keys().copied().collect::<BTreeSet<_>>());
-        assert_eq!(present, connected, "members that are connected");
+        assert_eq!(present, connected, "connected members");
         let mut groups = BTreeSet::new();
         for (key, row) in self.rows::<GroupRow>(b'C') {
             let group = u64::from_be_bytes(*key.first_chunk().expect("a group"));
@@ -255,7 +255,7 @@ impl Tenant<'_> {
     fn check_sessions(&self, indexed: &mut BTreeSet<(u8, Vec<u8>)>) {
         let mut numbers = BTreeSet::new();
         for (key, row) in self.rows::<SessionRow>(b'S') {
-            assert!(numbers.insert(row.number), "a number names one session");
+            assert!(numbers.insert(row.number), "session numbers are unique");
             let key = [self.name.as_bytes(), b"\0S", key].concat();
             let used = row.fingerprints.iter().map(|fingerprint| (b'K', fingerprint.0.to_vec()));
             let held = row
@@ -269,13 +269,13 @@ impl Tenant<'_> {
             let of_session = |(key, _): (&[u8], &[u8])| numbers.contains(&number(key));
             assert!(
                 self.table(table).all(of_session),
-                "{} rows of a session that has ended",
+                "table {} has rows of a session that has ended",
                 char::from(table)
             );
         }
         for (_, row) in self.rows::<ProgressRow>(b'P') {
-            assert!(row.finished.iter().all(|position| *position > row.floor), "the floor says it already");
-            assert!(row.finished.is_sorted_by(|one, next| one < next), "in order, each once");
+            assert!(row.finished.iter().all(|position| *position > row.floor), "listed below the floor");
+            assert!(row.finished.is_sorted_by(|one, next| one < next), "sorted and distinct");
         }
     }
 }

@@ -15,12 +15,12 @@ fn last_words() -> Vec<u8> {
 fn is_present(outcome: Outcome) -> bool {
     match outcome {
         Outcome::Claimed { is_present, .. } => is_present,
-        other => panic!("the claim came to {other:?}"),
+        other => panic!("the claim failed: {other:?}"),
     }
 }
 
 #[test]
-fn a_session_goes_on_where_it_is_claimed() {
+fn a_session_resumes_on_the_node_that_claims_it() {
     let mut rig = Rig::new();
     let before = rig.claim(A, claim("c"));
     rig.subscribe(before, "a", QoS::AtLeastOnce);
@@ -29,13 +29,13 @@ fn a_session_goes_on_where_it_is_claimed() {
     assert_eq!(rig.news, [Effect::TakenOver { from: A, claim: before.claim }]);
     assert_eq!(after.number, before.number);
     assert_eq!(rig.read(&after), "one");
-    let stored = query::session(&rig.store, &client("c")).expect("the rows are read").expect("it is there");
+    let stored = query::session(&rig.store, &client("c")).expect("the read succeeds").expect("the session exists");
     assert_eq!((stored.holder, stored.claim, stored.ends), (Some(B), after.claim, None));
     assert_eq!(query::processes(&rig.store), Ok(vec![B]));
 }
 
 #[test]
-fn a_clean_start_ends_the_session_before() {
+fn a_clean_start_ends_the_previous_session() {
     let mut rig = Rig::new();
     let before = rig.claim(A, claim("c"));
     rig.subscribe(before, "a", QoS::AtLeastOnce);
@@ -44,25 +44,25 @@ fn a_clean_start_ends_the_session_before() {
     assert_ne!(after.number, before.number);
     assert_eq!(rig.read(&after), "");
     rig.sweep("t");
-    assert_eq!(rig.tables("t"), "APSX", "nothing of the one before is left");
+    assert_eq!(rig.tables("t"), "APSX", "no row of the previous session remains");
 }
 
 #[test]
-fn a_session_that_is_not_kept_ends_with_its_connection() {
+fn a_clean_session_ends_with_its_connection() {
     let mut rig = Rig::new();
     let transient = Claim { expiry_s: 0, ..claim("c") };
     let session = rig.claim(A, transient.clone());
-    assert!(!is_present(rig.ask(B, Command::Claim(transient))), "nor does it go on elsewhere");
+    assert!(!is_present(rig.ask(B, Command::Claim(transient))), "a takeover does not resume it");
     let stale = Detach { expiry_s: 0, ..detach(client("c"), &session) };
     assert_eq!(rig.ask(A, Command::Detach(stale)), Outcome::TakenOver);
-    let stored = query::session(&rig.store, &client("c")).expect("the rows are read").expect("it is there");
+    let stored = query::session(&rig.store, &client("c")).expect("the read succeeds").expect("the session exists");
     let session = Session { claim: stored.claim, ..session };
     rig.ask(B, Command::Detach(Detach { expiry_s: 0, ..detach(client("c"), &session) }));
     assert_eq!(rig.tables("t"), "A");
 }
 
 #[test]
-fn a_client_id_belongs_to_its_device() {
+fn a_client_id_is_scoped_to_its_device() {
     let mut rig = Rig::new();
     let of = |tenant, device| Claim { client: Client { tenant, device, id: "c" }, ..claim("c") };
     for claim in [of("t", "d"), of("t", "e"), of("t", ""), of("u", "d")] {
@@ -74,7 +74,7 @@ fn a_client_id_belongs_to_its_device() {
 }
 
 #[test]
-fn an_earlier_holder_changes_nothing() {
+fn commands_from_a_previous_holder_change_nothing() {
     let mut rig = Rig::new();
     let before = rig.claim(A, claim("c"));
     rig.subscribe(before, "a", QoS::ExactlyOnce);
@@ -111,9 +111,9 @@ fn an_earlier_holder_changes_nothing() {
     assert!(rig.store.rows().filter(but_commands).eq(rows.rows().filter(but_commands)));
 }
 
-/// The previous node may report its client's progress until the new connection first does.
+/// The previous node may report its client's progress until the new connection sends its first report.
 #[test]
-fn a_connection_that_is_taken_over_has_a_last_word() {
+fn a_final_report_is_accepted_after_a_takeover() {
     let mut rig = Rig::new();
     let before = rig.claim(A, claim("c"));
     rig.subscribe(before, "a", QoS::ExactlyOnce);
@@ -126,18 +126,18 @@ fn a_connection_that_is_taken_over_has_a_last_word() {
     let sent = |exchanges| Command::Sent { session: before, exchanges };
     assert_eq!(rig.finish(before, Position::START, &waiting[..1]), Outcome::Done);
     assert_eq!(rig.ask(A, sent(exchange(7, waiting[1], true))), Outcome::Done);
-    assert_eq!(rig.ask(A, sent(exchange(8, waiting[2], false))), Outcome::TakenOver, "it may not leave");
+    assert_eq!(rig.ask(A, sent(exchange(8, waiting[2], false))), Outcome::TakenOver, "QoS 2 is rejected");
     assert_eq!(rig.ask(A, Command::Detach(detach(client("c"), &before))), Outcome::TakenOver);
     assert_eq!(rig.news, [Effect::Parted(before.claim)]);
     assert_eq!(rig.read(&after), "two three");
-    let resumed = query::resumed(&rig.store, "t", after.number).expect("the rows are read");
+    let resumed = query::resumed(&rig.store, "t", after.number).expect("the read succeeds");
     assert_eq!(resumed.exchanges, exchange(7, waiting[1], true));
 }
 
 /// The new connection may have read the session before the final report, and resent QoS 2 messages. Only that
 /// connection knows when the client has received them, and when their identifiers are free.
 #[test]
-fn a_last_word_ends_no_exchange_of_qos_2() {
+fn a_final_report_does_not_end_qos_2_exchanges() {
     let mut rig = Rig::new();
     let before = rig.claim(A, claim("c"));
     rig.subscribe(before, "a", QoS::ExactlyOnce);
@@ -145,7 +145,7 @@ fn a_last_word_ends_no_exchange_of_qos_2() {
     let [one, two, three] =
         rig.waiting(&before).iter().map(|waiting| waiting.position).collect::<Vec<_>>()[..]
     else {
-        panic!("three messages wait");
+        panic!("expected three queued messages");
     };
     let exchange = |packet_id, message, is_at_least_once| Exchange {
         packet_id,
@@ -165,16 +165,16 @@ fn a_last_word_ends_no_exchange_of_qos_2() {
     assert_eq!(rig.ask(A, late), Outcome::Done);
     let late = Command::Sent { session: before, exchanges: vec![exchange(2, three, true)] };
     assert_eq!(rig.ask(A, late), Outcome::Done);
-    let resumed = query::resumed(&rig.store, "t", after.number).expect("the rows are read");
+    let resumed = query::resumed(&rig.store, "t", after.number).expect("the read succeeds");
     assert_eq!(resumed.exchanges, sent);
     assert_eq!(rig.ask(B, Command::Received { session: after, packet_ids: vec![1, 2] }), Outcome::Done);
     assert_eq!(rig.read(&after), "three");
 }
 
-/// The fate of a will when its client reconnects, by will delay and Clean Start. The previous node never
+/// Covers each combination of will delay and Clean Start. The previous node never
 /// reports how its connection ended.
 #[test]
-fn wills_at_a_takeover() {
+fn a_takeover_publishes_the_will_unless_it_is_delayed_and_the_session_resumes() {
     let words = last_words();
     for (delay_s, clean_start, expected) in
         [(0, false, "gone"), (0, true, "gone"), (9, false, ""), (9, true, "gone")]
@@ -184,17 +184,17 @@ fn wills_at_a_takeover() {
         rig.subscribe(reader, "w", QoS::AtLeastOnce);
         rig.claim(A, Claim { will: will(&words, delay_s), ..claim("c") });
         rig.claim(B, Claim { clean_start, ..claim("c") });
-        assert_eq!(rig.wills(), [""; 0], "the client may have said goodbye");
+        assert_eq!(rig.wills(), [""; 0], "the client may have disconnected cleanly");
         rig.tick(1);
         assert_eq!(rig.wills().concat(), expected, "delay {delay_s}, clean start {clean_start}");
         rig.tick(1000);
-        assert_eq!(rig.read(&reader), expected, "once");
+        assert_eq!(rig.read(&reader), expected, "the will is published at most once");
     }
 }
 
 /// After a takeover, the previous node reports how its connection ended, either within a second or later.
 #[test]
-fn a_goodbye_may_come_behind_the_next_claim() {
+fn a_clean_disconnect_reported_soon_after_a_takeover_discards_the_will() {
     let words = last_words();
     for (is_in_time, is_will_void, expected) in [
         (true, true, ["", ""]),
@@ -219,7 +219,7 @@ fn a_goodbye_may_come_behind_the_next_claim() {
 }
 
 #[test]
-fn a_client_that_comes_too_late_has_no_session_any_more() {
+fn a_claim_applies_an_overdue_will_delay_or_session_expiry() {
     let words = last_words();
     let mut rig = Rig::new();
     let session = rig.claim(A, Claim { will: will(&words, 10), ..claim("c") });
@@ -228,14 +228,14 @@ fn a_client_that_comes_too_late_has_no_session_any_more() {
     // No tick has processed the due timers yet.
     assert!(is_present(rig.ask(A, Command::Claim(claim("c")))));
     assert_eq!(rig.wills(), ["gone"]);
-    let stored = query::session(&rig.store, &client("c")).expect("the rows are read").expect("it is there");
+    let stored = query::session(&rig.store, &client("c")).expect("the read succeeds").expect("the session exists");
     rig.ask(A, Command::Detach(detach(client("c"), &Session { claim: stored.claim, ..session })));
     rig.time += 100_000;
     assert!(!is_present(rig.ask(A, Command::Claim(claim("c")))));
 }
 
 #[test]
-fn there_is_room_for_so_many_sessions() {
+fn the_number_of_sessions_is_limited() {
     let mut rig = Rig::new();
     rig.limits.sessions = 2;
     rig.claim(A, claim("one"));
@@ -248,7 +248,7 @@ fn there_is_room_for_so_many_sessions() {
 
 /// One client connects twice to the same node, and both responses are lost.
 #[test]
-fn a_claim_that_is_sent_again_is_not_mistaken_for_a_later_one() {
+fn a_resent_claim_is_not_mistaken_for_a_later_one() {
     let mut rig = Rig::new();
     let both = [Command::Claim(claim("c")), Command::Claim(claim("c"))];
     let first = rig.send(A, &both);
@@ -258,7 +258,7 @@ fn a_claim_that_is_sent_again_is_not_mistaken_for_a_later_one() {
 }
 
 #[test]
-fn a_claim_that_comes_too_late_takes_over_nobody() {
+fn a_claim_past_its_deadline_takes_over_no_connection() {
     let mut rig = Rig::new();
     let holder = rig.claim(B, claim("c"));
     let late = Claim { until: Some(rig.time - 1), ..claim("c") };
@@ -267,14 +267,14 @@ fn a_claim_that_comes_too_late_takes_over_nobody() {
     assert_eq!(
         rig.ask(B, Command::Detach(detach(client("c"), &holder))),
         Outcome::Done,
-        "it has the client id"
+        "the first connection still owns the client ID"
     );
     let in_time = Claim { until: Some(rig.time), ..claim("c") };
     assert!(is_present(rig.ask(A, Command::Claim(in_time))));
 }
 
 #[test]
-fn a_node_that_was_lost_goes_on_with_its_clients() {
+fn a_process_that_was_marked_lost_reattaches_its_clients() {
     let mut rig = Rig::new();
     let (one, two) = (rig.claim(A, claim("1")), rig.claim(A, claim("2")));
     let brief = rig.claim(A, Claim { expiry_s: 0, ..claim("brief") });
@@ -283,15 +283,15 @@ fn a_node_that_was_lost_goes_on_with_its_clients() {
     let give_back = |id, session: &Session<'_>| Command::Return { client: client(id), claim: session.claim };
     assert_eq!(rig.ask(A, give_back("1", &one)), Outcome::Done);
     assert_eq!(rig.ask(A, give_back("2", &two)), Outcome::TakenOver);
-    assert_eq!(rig.ask(A, give_back("brief", &brief)), Outcome::Unknown, "it has ended");
+    assert_eq!(rig.ask(A, give_back("brief", &brief)), Outcome::Unknown, "the session has ended");
     let mut held = Vec::new();
     let each = |claim| {
         held.push(claim);
         true
     };
-    query::claims(&rig.store, &A, each).expect("the rows are read");
+    query::claims(&rig.store, &A, each).expect("the read succeeds");
     assert_eq!(held, [one.claim]);
     rig.tick(200);
-    assert!(query::session(&rig.store, &client("1")).expect("the rows are read").is_some(), "it is in use");
+    assert!(query::session(&rig.store, &client("1")).expect("the read succeeds").is_some(), "not expired");
     assert_eq!(rig.ask(A, Command::Detach(detach(client("1"), &one))), Outcome::Done);
 }

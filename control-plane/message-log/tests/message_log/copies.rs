@@ -106,7 +106,7 @@ fn retained_messages_of_a_deleted_tenant_are_read_one_at_a_time() {
     let forget = Command::Discard(Discard::Tenant { tenant: "t", until: Position::end_of(rig.index) });
     let entry = rig.entry(&[(None, 1, &encoded(&[forget]))]);
     let measuring = Measuring(&rig, Cell::default());
-    apply(&measuring, rig.index + 1, &entry).expect("the rows are read");
+    apply(&measuring, rig.index + 1, &entry).expect("the read succeeds");
     assert!((MIB..2 * MIB).contains(&measuring.1.get()), "{} bytes", measuring.1.get());
     rig.apply(&entry);
     assert_eq!(rig.sums().retained, 0);

@@ -11,18 +11,18 @@ fn discard(id: &str, number: Position, disconnects: bool) -> Command<'_> {
 }
 
 fn backlog(rig: &Rig, session: Position, most: (usize, u64)) -> Backlog {
-    query::backlog(&rig.store, ("t", session), most).expect("the rows are read")
+    query::backlog(&rig.store, ("t", session), most).expect("the read succeeds")
 }
 
 #[test]
-fn a_session_tells_what_waits_for_it() {
+fn queries_report_the_subscriptions_and_backlog_of_a_session() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a/#", QoS::AtLeastOnce);
     rig.subscribe(session, "+/b", QoS::ExactlyOnce);
     rig.subscribe(session, "never", QoS::AtMostOnce);
     assert_eq!(backlog(&rig, session.number, (9, 999)), Backlog::default());
-    let subscribed = query::subscribed(&rig.store, "t", session.number).expect("the rows are read");
+    let subscribed = query::subscribed(&rig.store, "t", session.number).expect("the read succeeds");
     let of = |filter: &str, qos| Subscribed { filter: filter.to_owned(), qos, is_mapped: false };
     assert_eq!(subscribed, [of("+/b", 2), of("a/#", 1), of("never", 0)]);
 
@@ -30,7 +30,7 @@ fn a_session_tells_what_waits_for_it() {
     messages.iter().for_each(|message| _ = rig.publish_as(message));
     let bytes = messages[0].len() as u64;
     let all = Backlog { messages: 3, bytes: 3 * bytes, oldest: Some(5), has_more: false };
-    assert_eq!(backlog(&rig, session.number, (99, 999)), all, "each once, by whatever filters");
+    assert_eq!(backlog(&rig, session.number, (99, 999)), all, "each message counts once");
     let first = Backlog { messages: 1, bytes, has_more: true, ..all };
     assert_eq!(backlog(&rig, session.number, (99, 1)), first);
     assert_eq!(backlog(&rig, session.number, (1, 999)), first);
@@ -40,21 +40,21 @@ fn a_session_tells_what_waits_for_it() {
 }
 
 #[test]
-fn a_session_tells_since_when_its_client_is_away() {
+fn a_session_records_when_its_client_went_offline() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
-    let kept = |rig: &Rig, id| query::kept(&rig.store, &client(id)).expect("the rows are read");
-    let connected = kept(&rig, "c").expect("it is kept");
+    let kept = |rig: &Rig, id| query::kept(&rig.store, &client(id)).expect("the read succeeds");
+    let connected = kept(&rig, "c").expect("the session is persistent");
     assert_eq!((connected.holder, connected.away, connected.ends), (Some(A), None, None));
     rig.time += 5_000;
     let time = rig.time;
     rig.ask(A, Command::Detach(detach(client("c"), &session)));
-    let away = kept(&rig, "c").expect("it is kept");
+    let away = kept(&rig, "c").expect("the session is persistent");
     assert_eq!((away.holder, away.away, away.ends), (None, Some(time), Some(time + 100_000)));
     rig.claim(B, claim("c"));
     assert_eq!(kept(&rig, "c").and_then(|kept| kept.away), None);
     rig.claim(A, Claim { expiry_s: 0, ..claim("passing") });
-    assert_eq!(kept(&rig, "passing"), None, "it ends with its connection");
+    assert_eq!(kept(&rig, "passing"), None, "a clean session is not persistent");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn sessions_are_found_by_their_client_id_alone() {
         let (mut found, mut after) = (Vec::new(), None::<String>);
         loop {
             let part = query::devices_with(&rig.store, "t", "c", after.as_deref(), (limit, &mut { looks }));
-            let (devices, next) = part.expect("the rows are read");
+            let (devices, next) = part.expect("the read succeeds");
             assert!(devices.len() <= limit);
             found.extend(devices);
             after = next;
@@ -88,40 +88,40 @@ fn sessions_are_found_by_their_client_id_alone() {
                 break;
             }
         }
-        assert_eq!(found, expected, "{limit} at a time, after {looks} looks");
+        assert_eq!(found, expected, "page size {limit}, scan budget {looks}");
     }
 }
 
 #[test]
-fn a_session_goes_with_what_waits_for_it() {
+fn deleting_a_session_deletes_its_queued_messages() {
     let words = message("w", QoS::AtLeastOnce, false, "gone");
     let mut rig = Rig::new();
     let session = rig.claim(A, Claim { will: will(&words, 50), ..claim("c") });
     rig.subscribe(session, "a", QoS::AtLeastOnce);
-    assert_eq!(rig.lead(discard("c", session.number, false)), Outcome::TakenOver, "it is in use");
+    assert_eq!(rig.lead(discard("c", session.number, false)), Outcome::TakenOver, "still connected");
     rig.ask(A, Command::Detach(detach(client("c"), &session)));
     rig.publish("a", "one");
-    assert_eq!(rig.lead(discard("c", Position(1), false)), Outcome::Done, "another one, which has ended");
+    assert_eq!(rig.lead(discard("c", Position(1), false)), Outcome::Done, "another session number");
     assert_eq!((rig.sums().sessions, rig.sums().queued), (1, 1));
     assert_eq!(rig.lead(discard("c", session.number, false)), Outcome::Done);
-    assert_eq!(rig.wills(), ["gone"], "it does not outlive the session");
+    assert_eq!(rig.wills(), ["gone"], "the will fires when the session ends");
     rig.sweep("t");
     assert_eq!((rig.sums().sessions, rig.sums().queued, rig.tables("t").as_str()), (0, 0, "AX"));
 }
 
 #[test]
-fn a_session_in_use_goes_with_its_connection() {
+fn deleting_a_connected_session_ends_its_connection() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     assert_eq!(rig.lead(discard("c", session.number, true)), Outcome::Done);
     assert_eq!(rig.news, [Effect::TakenOver { from: A, claim: session.claim }]);
     assert_eq!(rig.finish(session, Position::START, &[]), Outcome::TakenOver);
     assert_eq!(rig.ask(A, Command::Detach(detach(client("c"), &session))), Outcome::TakenOver);
-    assert_eq!(rig.ask(A, discard("c", session.number, true)), Outcome::Unknown, "no broker node says so");
+    assert_eq!(rig.ask(A, discard("c", session.number, true)), Outcome::Unknown, "not a node command");
 }
 
 #[test]
-fn retained_messages_go_but_not_those_that_came_later() {
+fn deleting_retained_messages_spares_those_published_later() {
     let mut rig = Rig::new();
     for topic in ["a/1", "a/2", "a/3", "b"] {
         rig.publish_as(&received(7, topic, (QoS::ExactlyOnce, true), topic, None));
@@ -132,8 +132,8 @@ fn retained_messages_go_but_not_those_that_came_later() {
     let discard = Command::Discard(Discard::Retained { tenant: "t", topics, until });
     assert_eq!(rig.lead(discard), Outcome::Done);
     let filter = "#".parse().expect("a filter");
-    let (left, _) = query::retained(&rig.store, "t", &filter, None, 9).expect("the rows are read");
-    let content = |retained: &query::Retained| retained.content().expect("it is a message");
+    let (left, _) = query::retained(&rig.store, "t", &filter, None, 9).expect("the read succeeds");
+    let content = |retained: &query::Retained| retained.content().expect("the message is valid");
     assert_eq!(left.iter().map(|one| one.topic.to_string()).collect::<Vec<_>>(), ["a/2", "b"]);
     assert_eq!(content(&left[0]).payload, "new");
     assert_eq!(content(&left[1]), query::Content { received: 7, qos: 2, payload: "b".into() });
@@ -141,7 +141,7 @@ fn retained_messages_go_but_not_those_that_came_later() {
 }
 
 #[test]
-fn nothing_is_left_of_a_tenant_that_is_no_more() {
+fn deleting_a_tenant_removes_all_its_rows() {
     let words = message("w", QoS::AtLeastOnce, false, "gone");
     let mut rig = Rig::new();
     let ids: Vec<String> = (0..700).map(|number| number.to_string()).collect();
@@ -158,8 +158,8 @@ fn nothing_is_left_of_a_tenant_that_is_no_more() {
     while rig.lead(forget()) == Outcome::More {
         steps += 1;
     }
-    assert!(steps > 2, "in steps");
-    assert_eq!((rig.tables("t"), rig.wills()), (String::new(), Vec::new()), "and nobody is told");
+    assert!(steps > 2, "deletion takes several steps");
+    assert_eq!((rig.tables("t"), rig.wills()), (String::new(), Vec::new()), "no rows and no wills");
     assert_eq!(query::processes(&rig.store), Ok(Vec::new()));
 
     // A new tenant with the same name.

@@ -27,7 +27,7 @@ fn a_command_is_applied_once() {
     ];
     let first = rig.send(A, &commands[..3]);
     let last = Position::new(rig.index, 2);
-    // The first three seemed to be lost, so they are resent.
+    // The responses to the first three commands were lost, so the node resends them.
     let entry = rig.entry(&[(Some(A), 2, &encoded(&commands))]);
     let effects = rig.apply(&entry);
     let answers: Vec<_> = effects
@@ -38,27 +38,27 @@ fn a_command_is_applied_once() {
         })
         .collect();
     assert_eq!(answers[0], (2, Position::new(rig.index, 0), first[0]));
-    assert_eq!(answers[1], (3, Position::START, Outcome::Published(true)), "another was retained since");
-    assert_eq!(answers[2], (4, last, Outcome::Published(true)), "where it stands");
+    assert_eq!(answers[1], (3, Position::START, Outcome::Published(true)), "it has been replaced");
+    assert_eq!(answers[2], (4, last, Outcome::Published(true)), "the position of the retained message");
     assert_eq!(answers[3].2, Outcome::Unsubscribed(false));
     assert_eq!(rig.read(&session), "1 2");
 }
 
 #[test]
-fn a_subscription_that_was_refused_is_refused_again() {
+fn a_resent_subscription_is_rejected_if_it_is_not_stored() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     let terms = terms(QoS::AtLeastOnce);
     let subscribe = Command::Subscribe(Subscribe { session, filter: "a", terms: &terms, group: None });
     let both = [subscribe, Command::Unsubscribe { session, filter: "a" }];
     rig.send(A, &both);
-    assert_eq!(rig.send_as(A, 2, &both[..1]), [Outcome::Full], "it is not there");
+    assert_eq!(rig.send_as(A, 2, &both[..1]), [Outcome::Full], "the subscription does not exist");
     rig.claim(B, claim("c"));
     assert_eq!(rig.send_as(A, 2, &both[..1]), [Outcome::TakenOver]);
 }
 
 #[test]
-fn nothing_is_applied_behind_a_gap() {
+fn commands_after_a_gap_are_not_applied() {
     let mut rig = Rig::new();
     let commands = [Command::Claim(claim("c"))];
     assert_eq!(rig.send_as(A, 2, &commands), []);
@@ -68,12 +68,12 @@ fn nothing_is_applied_behind_a_gap() {
 }
 
 #[test]
-fn commands_without_a_place_in_the_entry_are_sent_again() {
+fn commands_that_do_not_fit_in_the_entry_must_be_resent() {
     let mut rig = Rig::new();
     let message = message("a", QoS::AtLeastOnce, false, "x");
     let commands = vec![publish(&message); 5000];
     let taken = rig.send_as(A, 1, &commands).len();
-    assert!((4000..4096).contains(&taken), "{taken} were taken");
+    assert!((4000..4096).contains(&taken), "{taken} commands were applied");
     assert_eq!(rig.news, [Effect::Gap { to: A, expected: taken as u64 + 1 }]);
     assert_eq!(rig.send_as(A, taken as u64 + 1, &commands[taken..]).len(), 5000 - taken);
     // The leader must also retry.
@@ -88,7 +88,7 @@ fn commands_without_a_place_in_the_entry_are_sent_again() {
 }
 
 #[test]
-fn what_this_release_does_not_know_is_passed_over() {
+fn unknown_commands_are_skipped() {
     let mut rig = Rig::new();
     let known = encoded(&[Command::Claim(claim("c"))]);
     let entry = rig.entry(&[(Some(A), 1, &[LATER, &known].concat())]);
@@ -104,7 +104,7 @@ fn what_this_release_does_not_know_is_passed_over() {
 }
 
 #[test]
-fn each_says_what_is_its_own_to_say() {
+fn commands_from_the_wrong_kind_of_sender_are_rejected() {
     let mut rig = Rig::new();
     rig.claim(A, claim("c"));
     for command in [Command::Greet(A), Command::Tick, Command::Lost(A)] {
@@ -114,7 +114,7 @@ fn each_says_what_is_its_own_to_say() {
 }
 
 #[test]
-fn commands_that_make_no_sense_change_nothing() {
+fn invalid_commands_change_nothing() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a", QoS::AtLeastOnce);
@@ -158,12 +158,12 @@ fn commands_that_make_no_sense_change_nothing() {
 }
 
 #[test]
-fn rubbish_is_no_entry() {
+fn corrupt_entries_break_no_invariant() {
     let mut rig = Rig::new();
     rig.claim(A, claim("c"));
     let entry = rig.entry(&[(Some(A), 2, &encoded(&[Command::Claim(claim("c"))]))]);
     assert_eq!(rig.apply(&Bytes::new()), []);
-    // No corrupted byte may break the invariants, which the rig checks.
+    // No corrupted byte may break the invariants, which the harness checks.
     for at in 0..entry.len() {
         for value in [0, 0xFF, entry[at] ^ 1, entry[at] ^ 0x20] {
             let mut damaged = entry.to_vec();

@@ -13,11 +13,11 @@ fn publish(rig: &mut Rig, session: Session<'_>, packet_id: u16, payload: &str) -
 }
 
 fn resumed(rig: &Rig, session: Session<'_>) -> query::Resumed {
-    query::resumed(&rig.store, "t", session.number).expect("the rows are read")
+    query::resumed(&rig.store, "t", session.number).expect("the read succeeds")
 }
 
 #[test]
-fn a_message_comes_once_for_each_identifier() {
+fn a_message_is_published_once_per_packet_identifier() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a", QoS::ExactlyOnce);
@@ -34,7 +34,7 @@ fn a_message_comes_once_for_each_identifier() {
 
 /// PUBREC rejects the message, which ends the exchange and frees the identifier for reuse.
 #[test]
-fn an_identifier_of_a_message_that_was_refused_is_free() {
+fn the_packet_identifier_of_a_rejected_message_can_be_reused() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a", QoS::ExactlyOnce);
@@ -46,7 +46,7 @@ fn an_identifier_of_a_message_that_was_refused_is_free() {
 }
 
 #[test]
-fn an_exchange_is_remembered_until_it_is_complete() {
+fn an_in_flight_message_is_stored_until_its_exchange_completes() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a", QoS::ExactlyOnce);
@@ -57,15 +57,15 @@ fn an_exchange_is_remembered_until_it_is_complete() {
         .map(|(packet_id, message)| Exchange { packet_id, message, is_at_least_once: false });
     rig.ask(A, Command::Sent { session, exchanges: vec![one, two] });
     assert_eq!(resumed(&rig, session).exchanges, [one, two]);
-    assert_eq!(rig.read(&session), "1 2", "what was sent may have to be sent again");
+    assert_eq!(rig.read(&session), "1 2", "in-flight messages may have to be resent");
     rig.ask(A, Command::Received { session, packet_ids: vec![2] });
     let two = Exchange { message: None, ..two };
     assert_eq!(resumed(&rig, session).exchanges, [one, two]);
-    assert_eq!(rig.read(&session), "1", "the client has the other one");
+    assert_eq!(rig.read(&session), "1", "the client has received message 2");
     let completed = vec![2];
     rig.ask(A, Command::Progress { session, floor: Position::START, finished: Vec::new(), completed });
     assert_eq!(resumed(&rig, session).exchanges, [one]);
     rig.finish(session, positions[1], &[positions[0]]);
-    assert_eq!(resumed(&rig, session).exchanges, [], "it was given up");
+    assert_eq!(resumed(&rig, session).exchanges, [], "the exchange was abandoned");
     assert_eq!(rig.sums().queued, 0);
 }

@@ -9,7 +9,7 @@ use revoq_mqtt::QoS;
 use crate::rig::*;
 
 fn is_there(rig: &Rig) -> bool {
-    query::session(&rig.store, &client("c")).expect("the rows are read").is_some()
+    query::session(&rig.store, &client("c")).expect("the read succeeds").is_some()
 }
 
 /// Connects a client with a will, then disconnects it.
@@ -23,10 +23,10 @@ fn away(rig: &mut Rig, delay_s: u32, how: impl FnOnce(&mut Detach<'_>)) -> Sessi
 }
 
 #[test]
-fn a_session_waits_for_its_client_and_ends_on_time() {
+fn an_offline_session_expires_on_time() {
     let mut rig = Rig::new();
     let session = away(&mut rig, 0, |detach| detach.streams_opened = 3);
-    let stored = query::session(&rig.store, &client("c")).expect("the rows are read").expect("it is there");
+    let stored = query::session(&rig.store, &client("c")).expect("the read succeeds").expect("the session exists");
     assert_eq!((stored.number, stored.holder, stored.streams_opened), (session.number, None, 3));
     assert_eq!(stored.ends, Some(rig.time + 100_000));
     rig.tick(99);
@@ -37,7 +37,7 @@ fn a_session_waits_for_its_client_and_ends_on_time() {
 }
 
 #[test]
-fn some_sessions_never_end() {
+fn a_session_with_the_maximum_expiry_interval_never_expires() {
     let mut rig = Rig::new();
     away(&mut rig, 0, |detach| detach.expiry_s = u32::MAX);
     rig.tick(1 << 40);
@@ -45,7 +45,7 @@ fn some_sessions_never_end() {
 }
 
 #[test]
-fn a_will_waits_for_its_delay_or_the_end_of_the_session() {
+fn a_will_fires_after_its_delay_or_when_the_session_ends() {
     for (delay_s, comes_after_s) in [(0, 0), (10, 10), (100, 100), (5000, 100)] {
         let mut rig = Rig::new();
         away(&mut rig, delay_s, |_| {});
@@ -57,12 +57,12 @@ fn a_will_waits_for_its_delay_or_the_end_of_the_session() {
         }
         assert_eq!(rig.wills(), ["gone"], "delay {delay_s}");
         rig.tick(1000);
-        assert_eq!(rig.wills(), [""; 0], "delay {delay_s}: once");
+        assert_eq!(rig.wills(), [""; 0], "delay {delay_s}: the will fires only once");
     }
 }
 
 #[test]
-fn a_client_that_said_goodbye_has_no_will() {
+fn a_clean_disconnect_discards_the_will() {
     for expiry_s in [0, 100] {
         let mut rig = Rig::new();
         away(&mut rig, 0, |detach| (detach.is_will_void, detach.expiry_s) = (true, expiry_s));
@@ -104,7 +104,7 @@ fn messages_expire() {
     rig.finish(session, long, &[long]);
     rig.tick(1000);
     assert_eq!(rig.read(&session), "for-ever");
-    assert_eq!(rig.sums().expired, 1, "what was delivered did not expire");
+    assert_eq!(rig.sums().expired, 1, "a delivered message does not count as expired");
 }
 
 #[test]
@@ -124,9 +124,9 @@ fn a_message_that_was_sent_does_not_expire() {
     assert_eq!((rig.sums().queued, rig.sums().expired), (0, 1));
 }
 
-/// Both are due in the same tick.
+/// The will and the expiry are due in the same tick.
 #[test]
-fn a_will_that_takes_the_place_of_an_expired_message_stays() {
+fn a_will_that_replaces_an_expired_retained_message_is_retained() {
     let mut rig = Rig::new();
     rig.publish_as(&expiring("w", QoS::AtMostOnce, true, "before", Some(10)));
     let words = expiring("w", QoS::AtMostOnce, true, "gone", Some(60));
@@ -145,16 +145,16 @@ fn a_retained_message_expires_with_its_own_interval() {
     assert_eq!(rig.sums().retained, 1);
     rig.tick(5);
     assert_eq!(rig.sums().retained, 0);
-    assert_eq!(rig.tables(""), "N", "nothing is due any more");
+    assert_eq!(rig.tables(""), "N", "no timer remains");
 }
 
 #[test]
-fn a_will_is_there_until_a_node_has_published_it() {
+fn a_will_is_stored_until_a_node_confirms_publishing_it() {
     let mut rig = Rig::new();
     let last_words = message("w", QoS::AtLeastOnce, false, "gone");
     let session = rig.claim(A, Claim { will: will(&last_words, 0), ..claim("c") });
     rig.ask(A, Command::Detach(detach(client("c"), &session)));
-    let unspoken = |rig: &Rig| query::unspoken(&rig.store, 10).expect("the rows are read");
+    let unspoken = |rig: &Rig| query::unspoken(&rig.store, 10).expect("the read succeeds");
     let wills = unspoken(&rig);
     assert_eq!((wills.len(), payload(&wills[0].message).as_str()), (1, "gone"));
     let now = Duration::ZERO;
@@ -172,15 +172,15 @@ fn a_will_is_there_until_a_node_has_published_it() {
     let until = Position::end_of(rig.index);
     desk.open(now, A);
     desk.handle_unspoken(now, &wills, until, wills[0].since);
-    assert_eq!(said(&mut desk, A.node), 0, "its node may be about to say so");
+    assert_eq!(said(&mut desk, A.node), 0, "a confirmation may still be in flight");
     for _ in 0..2 {
         desk.handle_unspoken(now, &wills, until, wills[0].since + 1);
     }
-    assert_eq!(said(&mut desk, A.node), 1, "it is told once");
+    assert_eq!(said(&mut desk, A.node), 1, "the will is sent only once");
     desk.close(now, A.node);
     desk.open(now, B);
     desk.handle_unspoken(now, &wills, until, wills[0].since + 1);
-    assert_eq!(said(&mut desk, B.node), 1, "the first one is gone");
+    assert_eq!(said(&mut desk, B.node), 1, "the will is reassigned to another node");
     rig.ask(A, Command::Spoken(wills[0].position));
     assert_eq!(unspoken(&rig), []);
 }

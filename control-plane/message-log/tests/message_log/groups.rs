@@ -44,15 +44,15 @@ fn members(rig: &Rig) -> Option<(u32, u32)> {
         stored = Some((shared.members, shared.present));
         true
     };
-    query::shared_subscriptions(&rig.store, "t", each).expect("the rows are read");
+    query::shared_subscriptions(&rig.store, "t", each).expect("the read succeeds");
     if known.is_some() {
-        assert_eq!(known.filter(|(members, _)| *members > 0), stored, "nodes know what is stored");
+        assert_eq!(known.filter(|(members, _)| *members > 0), stored, "effects match the rows");
     }
     stored
 }
 
 #[test]
-fn each_message_is_for_one_member_in_turn() {
+fn messages_are_distributed_round_robin() {
     let mut rig = Rig::new();
     let sessions = ["1", "2", "3"].map(|id| rig.claim(A, claim(id)));
     for (session, expected) in sessions.iter().zip(1..) {
@@ -68,11 +68,11 @@ fn each_message_is_for_one_member_in_turn() {
     let other = message("a", QoS::AtLeastOnce, false, "for nobody else");
     let share = Share { tenant: "t", message: &other, groups: vec![GROUP, 8] };
     rig.ask(A, Command::Share(share));
-    assert_eq!(rig.sums().queued, 5, "one copy, and none for a group that is not there");
+    assert_eq!(rig.sums().queued, 5, "one copy, and none for the unknown group");
 }
 
 #[test]
-fn what_a_member_leaves_goes_to_others_unless_its_client_may_have_it() {
+fn messages_of_an_offline_member_are_redistributed_unless_sent_with_qos_2() {
     let mut rig = Rig::new();
     let (one, two) = (rig.claim(A, claim("1")), rig.claim(A, claim("2")));
     join(&mut rig, one);
@@ -88,7 +88,7 @@ fn what_a_member_leaves_goes_to_others_unless_its_client_may_have_it() {
     assert_eq!(members(&rig), Some((2, 1)));
     rig.tick(1);
     let (first, rest) = of_one.split_once(' ').expect("three messages");
-    assert_eq!(rig.read(&one), first, "it was sent with QoS 2");
+    assert_eq!(rig.read(&one), first, "this message was sent with QoS 2");
     assert_eq!(rig.read(&two), format!("{of_two} {rest}"));
     // The session ends, and no other member may receive that message.
     rig.ask(A, Command::Claim(Claim { clean_start: true, ..claim("1") }));
@@ -99,12 +99,12 @@ fn what_a_member_leaves_goes_to_others_unless_its_client_may_have_it() {
     assert_eq!(rig.ask(A, unsubscribe), Outcome::Unsubscribed(true));
     rig.sweep("t");
     rig.tick(1);
-    assert_eq!((rig.sums().queued, members(&rig)), (0, None), "the last one has left");
+    assert_eq!((rig.sums().queued, members(&rig)), (0, None), "the last member has left");
     assert_eq!(publish(&mut rig, "7"), Outcome::Published(false));
 }
 
 #[test]
-fn what_comes_while_everybody_is_away_is_for_whoever_comes_first() {
+fn messages_queued_while_all_are_offline_go_to_the_first_member_to_reconnect() {
     let mut rig = Rig::new();
     let (one, two) = (rig.claim(A, claim("1")), rig.claim(A, claim("2")));
     join(&mut rig, one);
@@ -124,7 +124,7 @@ fn what_comes_while_everybody_is_away_is_for_whoever_comes_first() {
 /// Members connect, disconnect, join and leave, and connected members read. In the end, each message has been
 /// read exactly once.
 #[test]
-fn nothing_is_lost_or_comes_twice() {
+fn no_message_is_lost_or_duplicated() {
     for seed in 0..40 {
         let (mut rig, mut random) = (Rig::new(), Random(seed));
         let ids = ["1", "2", "3", "4", "5"];
@@ -137,7 +137,7 @@ fn nothing_is_lost_or_comes_twice() {
         let read = |rig: &mut Rig, session: Session<'_>, got: &mut BTreeSet<String>| {
             let waiting: Vec<_> = rig.waiting(&session);
             for one in &waiting {
-                assert!(got.insert(payload(&one.message)), "seed {seed}: it came twice");
+                assert!(got.insert(payload(&one.message)), "seed {seed}: duplicate message");
             }
             let finished: Vec<Position> = waiting.iter().map(|one| one.position).collect();
             rig.finish(session, Position::START, &finished);
@@ -180,7 +180,7 @@ fn nothing_is_lost_or_comes_twice() {
 }
 
 #[test]
-fn an_offline_member_is_found_behind_any_number_of_former_members() {
+fn an_offline_member_is_found_after_any_number_of_former_members() {
     let (mut rig, terms) = (Rig::new(), terms(QoS::AtLeastOnce));
     let ids: Vec<String> = (0..=1000).map(|number| number.to_string()).collect();
     let claims: Vec<_> = ids.iter().map(|id| Command::Claim(claim(id))).collect();
@@ -199,7 +199,7 @@ fn an_offline_member_is_found_behind_any_number_of_former_members() {
     assert_eq!(
         publish(&mut rig, "lost"),
         Outcome::Published(false),
-        "as replicas of earlier releases decide"
+        "the outcome must match earlier releases"
     );
     rig.lead(Command::Enable(Rule::SearchAllMembers));
     for payload in ["a", "b"] {

@@ -44,7 +44,7 @@ impl Leader {
         self.take(A, 1, Command::Claim(Claim { will: will(&words, 0), ..claim("c") }));
         self.lead(Command::Lost(A));
         self.take(B, 1, Command::Claim(claim("c")));
-        query::pending_wills(&self.rig.store, Position::START).expect("the rows are read")[0].position
+        query::pending_wills(&self.rig.store, Position::START).expect("the read succeeds")[0].position
     }
 
     /// Returns the position as of which node B must read the claimed session, or `None` if it has received no
@@ -73,17 +73,17 @@ impl Leader {
 }
 
 #[test]
-fn the_node_before_has_the_last_word() {
+fn a_claim_is_answered_after_the_final_report_of_the_previous_node() {
     let mut leader = Leader::new();
     let last_word = leader.move_client();
     assert_eq!(leader.told(), None);
     leader.take(A, 2, last_word);
-    let told = leader.told().expect("the other node has said everything");
-    assert_eq!(told.index(), leader.rig.index, "that is in what it reads");
+    let told = leader.told().expect("the previous node has sent its final report");
+    assert_eq!(told.index(), leader.rig.index, "the read position includes the final report");
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_not_waited_for() {
+fn a_handover_times_out_without_a_final_report() {
     let mut leader = Leader::new();
     leader.move_client();
     let patience = Duration::from_millis(250);
@@ -93,7 +93,7 @@ fn a_node_that_does_not_answer_is_not_waited_for() {
 }
 
 #[test]
-fn nor_is_one_whose_stream_has_ended() {
+fn a_handover_does_not_wait_for_a_node_whose_stream_has_ended() {
     for is_before in [true, false] {
         let mut leader = Leader::new();
         if is_before {
@@ -104,7 +104,7 @@ fn nor_is_one_whose_stream_has_ended() {
             assert_eq!(leader.told(), None);
             leader.desk.close(Duration::ZERO, A.node);
         }
-        assert!(leader.told().is_some(), "its stream ended first: {is_before}");
+        assert!(leader.told().is_some(), "the stream ended before the claim: {is_before}");
     }
 }
 
@@ -115,7 +115,7 @@ fn a_claim_is_answered_after_the_pending_will_of_its_client_is_decided() {
         let will = leader.return_behind_will();
         assert_eq!(leader.told(), None);
         leader.take(B, 1, Command::Claim(claim("c")));
-        assert_eq!(leader.told(), None, "also when it is sent again");
+        assert_eq!(leader.told(), None, "a resent claim is held too");
         leader.take(B, 2, Command::Claim(claim("other")));
         assert!(leader.told().is_some(), "other clients do not wait");
         leader.lead(Command::DecideWills(vec![WillDecision { will, is_authorized }]));

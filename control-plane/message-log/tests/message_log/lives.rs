@@ -22,12 +22,12 @@ impl Lives {
             let (Write::Put(key, _) | Write::Delete(key) | Write::DeleteOnce(key)) = write;
             let name = key.escape_ascii();
             let life = self.0.entry(key.clone()).or_default();
-            assert!(!life.is_over, "{name} was deleted once, and is written again");
+            assert!(!life.is_over, "{name} is written after `DeleteOnce`");
             match write {
                 Write::Put(..) => life.puts += 1,
                 Write::Delete(_) => life.deletes += 1,
                 Write::DeleteOnce(_) => {
-                    assert_eq!(*life, Life { puts: 1, ..Life::default() }, "{name} is deleted once");
+                    assert_eq!(*life, Life { puts: 1, ..Life::default() }, "{name} must be written once");
                     life.is_over = true;
                 }
             }

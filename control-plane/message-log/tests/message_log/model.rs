@@ -1,5 +1,5 @@
-//! Checks random commands from several processes, interleaved with leader commands, against the [`Oracle`].
-//! Each seed gives a deterministic run.
+//! Checks random commands from several processes, interleaved with leader commands, against the
+//! [`ReferenceModel`]. Each seed gives a deterministic run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,7 +126,7 @@ impl World {
         let message = self.message(qos);
         let command = match kind {
             0 => {
-                let known = query::session(&self.rig.store, &client).expect("the rows are read");
+                let known = query::session(&self.rig.store, &client).expect("the read succeeds");
                 let is_kept = known.is_some() && query_is_kept(&self.rig, session);
                 let expiry_s = if is_kept { self.random.pick(&[0, 20, 300]) } else { 0 };
                 Command::Detach(Detach {
@@ -192,7 +192,7 @@ impl World {
         let new: Vec<Sent> = (0..self.random.below(6)).map(|_| self.command()).collect();
         let is_early = self.random.one_in(16);
         let again = if is_early { 0 } else { self.random.pick(&[0, 0, 0, 1, 4]) };
-        let sent = self.sent.get_mut(&from).expect("it was greeted");
+        let sent = self.sent.get_mut(&from).expect("the process is registered");
         let first = sent.len() - again.min(sent.len());
         if is_early {
             return (first as u64 + 2, new.into_iter().flat_map(|sent| sent.bytes).collect());
@@ -203,7 +203,7 @@ impl World {
 
     /// Generates leader commands.
     fn duties(&mut self) -> Vec<Command<'static>> {
-        let process = *self.sent.keys().nth(self.random.below(self.sent.len())).expect("there are some");
+        let process = *self.sent.keys().nth(self.random.below(self.sent.len())).expect("a process exists");
         match self.random.below(8) {
             0 => vec![Command::Lost(process)],
             1 => {
@@ -220,11 +220,11 @@ impl World {
             3..=5 => vec![Command::Tick],
             _ => {
                 let tenant = self.random.pick(&TENANTS);
-                let lingering = query::lingering(&self.rig.store, tenant).expect("the rows are read");
+                let lingering = query::lingering(&self.rig.store, tenant).expect("the read succeeds");
                 let sweep = |(filter, until)| Command::Sweep(Sweep { tenant, filter, until });
                 let mut duties: Vec<_> = lingering.into_iter().map(sweep).collect();
                 let evict = |evict| duties.push(Command::Evict(evict));
-                query::evictions(&self.rig.store, tenant, self.rig.time, evict).expect("the rows are read");
+                query::evictions(&self.rig.store, tenant, self.rig.time, evict).expect("the read succeeds");
                 duties
             }
         }
@@ -237,7 +237,7 @@ impl World {
             batches.push((None, 1, encoded(&self.duties())));
         }
         for _ in 0..self.random.below(3) {
-            let from = *self.sent.keys().nth(self.random.below(self.sent.len())).expect("there are some");
+            let from = *self.sent.keys().nth(self.random.below(self.sent.len())).expect("a process exists");
             let (first, commands) = self.batch(from);
             batches.push((Some(from), first, commands));
         }
@@ -250,7 +250,7 @@ impl World {
             let mut decoder = minicbor::Decoder::new(commands);
             let mut number = *first;
             while decoder.position() < commands.len() {
-                let command = decoder.decode::<Command<'_>>().expect("it was encoded");
+                let command = decoder.decode::<Command<'_>>().expect("the command is valid");
                 match from {
                     Some(from) if !self.oracle.take(*from, number, &command) => break,
                     Some(_) => {}
@@ -286,7 +286,7 @@ impl World {
                     let key = (tenant.clone(), filter.clone());
                     let is_news =
                         if *is_wanted { self.interest.insert(key) } else { self.interest.remove(&key) };
-                    assert!(is_news, "{effect:?} is none");
+                    assert!(is_news, "{effect:?} changes nothing");
                 }
                 &Effect::Answer {
                     to: Some(to),
@@ -311,19 +311,19 @@ impl World {
         for ((tenant, device, id), expected) in &self.oracle.sessions {
             let client = Client { tenant, device, id };
             let stored =
-                query::session(&self.rig.store, &client).expect("the rows are read").expect("it is there");
+                query::session(&self.rig.store, &client).expect("the read succeeds").expect("the session exists");
             let facts = (stored.number, stored.claim, stored.holder);
             assert_eq!(facts, (expected.number, expected.claim, expected.holder), "{client:?}");
             let session = Session { tenant, number: stored.number, claim: stored.claim };
             let read: Vec<Position> = self.rig.waiting(&session).iter().map(|one| one.position).collect();
             let waiting = self.oracle.waiting(tenant, expected);
             if self.has_room {
-                assert_eq!(read, waiting, "what {client:?} reads");
+                assert_eq!(read, waiting, "messages of {client:?}");
             }
-            assert!(read.iter().all(|position| waiting.contains(position)), "what {client:?} reads");
+            assert!(read.iter().all(|position| waiting.contains(position)), "messages of {client:?}");
             missing.extend(waiting.into_iter().filter(|position| !read.contains(position)));
             let mut resumed =
-                query::resumed(&self.rig.store, tenant, stored.number).expect("the rows are read");
+                query::resumed(&self.rig.store, tenant, stored.number).expect("the read succeeds");
             resumed.exchanges.sort_by_key(|exchange| exchange.packet_id);
             assert_eq!(resumed.exchanges, Oracle::exchanges(expected), "{client:?}");
             assert!(resumed.received.iter().eq(&expected.received), "{client:?}");
@@ -332,14 +332,14 @@ impl World {
                 numbers.eq(expected.subscriptions.iter().map(|(filter, one)| (filter.as_str(), one.number)))
             );
         }
-        assert!(missing.len() as u64 <= self.dropped(), "what is missing was counted");
+        assert!(missing.len() as u64 <= self.dropped(), "missing messages are counted as dropped");
         self.compare_tenants();
     }
 
     fn dropped(&self) -> u64 {
         TENANTS
             .iter()
-            .map(|tenant| query::sums(&self.rig.store, tenant).expect("the rows are read").dropped)
+            .map(|tenant| query::sums(&self.rig.store, tenant).expect("the read succeeds").dropped)
             .sum()
     }
 
@@ -362,23 +362,23 @@ impl World {
                 .iter()
                 .filter(|((name, topic), _)| name == tenant && revoq_mqtt::matches(&filter, topic));
             let expected = of_tenant.map(|((_, topic), retained)| (topic.clone(), payload(&retained.bytes)));
-            assert_eq!(retained, expected.collect::<Vec<_>>(), "retained by {filter}");
+            assert_eq!(retained, expected.collect::<Vec<_>>(), "retained messages for {filter}");
             let mut filters = BTreeSet::new();
             let each =
                 |filter: &revoq_mqtt::TopicFilter| filters.insert((tenant.to_owned(), filter.to_string()));
-            query::filters(&self.rig.store, tenant, each).expect("the rows are read");
+            query::filters(&self.rig.store, tenant, each).expect("the read succeeds");
             assert!(filters.iter().eq(self.interest.iter().filter(|(name, _)| name == tenant)), "interest");
         }
         let holders: BTreeSet<_> =
             self.oracle.sessions.values().filter_map(|session| session.holder).collect();
-        let processes = query::processes(&self.rig.store).expect("the rows are read");
-        assert!(processes.iter().eq(&holders), "who holds connections");
+        let processes = query::processes(&self.rig.store).expect("the read succeeds");
+        assert!(processes.iter().eq(&holders), "processes that hold connections");
     }
 
     /// Sweeps all unneeded messages, and checks that each remaining one is above a subscriber's floor.
     fn sweep(&mut self) {
         for tenant in TENANTS {
-            while let lingering = query::lingering(&self.rig.store, tenant).expect("the rows are read")
+            while let lingering = query::lingering(&self.rig.store, tenant).expect("the read succeeds")
                 && !lingering.is_empty()
             {
                 let sweep = |(filter, until)| Command::Sweep(Sweep { tenant, filter, until });
@@ -389,7 +389,7 @@ impl World {
             for (key, _) in self.rig.store.rows() {
                 if let Some(position) = key.strip_prefix(&messages[..]) {
                     let position = u64::from_be_bytes(position.try_into().expect("a number"));
-                    assert!(self.oracle.is_above_a_floor(tenant, Position(position)), "{position} lingers");
+                    assert!(self.oracle.is_above_a_floor(tenant, Position(position)), "{position} was not swept");
                 }
             }
         }
@@ -397,7 +397,7 @@ impl World {
 
     /// Disconnects all clients, lets their sessions expire, and checks that no session state remains.
     fn end(&mut self) {
-        let holders = query::processes(&self.rig.store).expect("the rows are read");
+        let holders = query::processes(&self.rig.store).expect("the read succeeds");
         self.apply(&[(None, 1, encoded(&holders.into_iter().map(Command::Lost).collect::<Vec<_>>()))]);
         // Ending sessions publish wills, which need a second tick to expire.
         for _ in 0..2 {
@@ -408,12 +408,12 @@ impl World {
         self.compare();
         for tenant in TENANTS {
             let tables = self.rig.tables(tenant);
-            assert!(tables.chars().all(|table| "ARX".contains(table)), "{tables} are left");
+            assert!(tables.chars().all(|table| "ARX".contains(table)), "tables {tables} remain");
         }
         // No node confirms the wills, so their rows remain.
         assert!(
             self.rig.tables("").chars().all(|table| "LNEQ".contains(table)),
-            "{} are left",
+            "tables {} remain",
             self.rig.tables("")
         );
     }
@@ -422,7 +422,7 @@ impl World {
 /// Whether a session was claimed as persistent.
 fn query_is_kept(rig: &Rig, session: Session<'_>) -> bool {
     let key = [session.tenant.as_bytes(), b"\0P", &session.number.0.to_be_bytes()].concat();
-    revoq_rows::Reader::get(&rig.store, &key).expect("the rows are read").is_some()
+    revoq_rows::Reader::get(&rig.store, &key).expect("the read succeeds").is_some()
 }
 
 /// Returns the number of evictions under quotas, which come into force before step `upgrade`.
@@ -446,10 +446,10 @@ fn run(seed: u64, has_room: bool, upgrade: Option<u64>) -> u64 {
         }
     }
     world.end();
-    let (index, mut copy) = copy.expect("it was made");
+    let (index, mut copy) = copy.expect("the copy was taken at step 60");
     let begin = world.log.len() - usize::try_from(world.rig.index - index).expect("a small number");
     for (index, entry) in (index + 1..).zip(&world.log[begin..]) {
-        copy.commit(&apply(&copy, index, entry).expect("the rows are read").writes);
+        copy.commit(&apply(&copy, index, entry).expect("the read succeeds").writes);
     }
     assert!(copy == world.rig.store, "a replica that starts from a copy has the same rows");
     assert_eq!(world.reported, upgrade.map_or(0, |_| world.dropped()), "every eviction is reported");
@@ -457,12 +457,12 @@ fn run(seed: u64, has_room: bool, upgrade: Option<u64>) -> u64 {
 }
 
 #[test]
-fn random_commands_do_what_they_should() {
+fn random_commands_match_the_reference_model() {
     (0..60).for_each(|seed| _ = run(seed, true, (seed % 2 == 1).then_some(seed)));
 }
 
 #[test]
-fn what_makes_way_is_counted() {
+fn messages_dropped_from_full_queues_are_counted() {
     (0..30).for_each(|seed| _ = run(seed, false, None));
 }
 

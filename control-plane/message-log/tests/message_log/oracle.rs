@@ -144,7 +144,7 @@ impl Oracle {
                 let revision = self.purged.entry(purge.fingerprint).or_default();
                 *revision = purge.revision.max(*revision);
                 for name in self.names(|session| session.fingerprints.contains(&purge.fingerprint)) {
-                    let session = self.sessions.get_mut(&name).expect("it was named");
+                    let session = self.sessions.get_mut(&name).expect("the key was just listed");
                     session.will.take_if(|_| !purge.publishes_wills);
                     self.end(&name);
                 }
@@ -152,7 +152,7 @@ impl Oracle {
             // The model keeps evicted messages, and the comparison accounts for them.
             Command::Sweep(_) | Command::Enable(Rule::Quotas) | Command::SetQuotas(_) | Command::Evict(_) => {
             }
-            other => panic!("{other:?} is not the leader's"),
+            other => panic!("{other:?} is not a leader command"),
         }
         self.effects.push(Effect::Answer { to: None, number, position, outcome: Outcome::Done });
     }
@@ -175,11 +175,11 @@ impl Oracle {
         let left = left.map(|((tenant, claim), (due, _))| (Some(*due), tenant.clone(), Some(*claim), None));
         for (_, tenant, claim, name) in sessions.chain(left).collect::<BTreeSet<_>>() {
             let Some(name) = name else {
-                let will = self.left_wills.remove(&(tenant.clone(), claim.expect("one or the other")));
-                self.publish_will(&tenant, &will.expect("it was named").1);
+                let will = self.left_wills.remove(&(tenant.clone(), claim.expect("a claim if there is no session")));
+                self.publish_will(&tenant, &will.expect("the key was just listed").1);
                 continue;
             };
-            let session = self.sessions.get_mut(&name).expect("it was named");
+            let session = self.sessions.get_mut(&name).expect("the key was just listed");
             if is_over(session.ends) {
                 self.end(&name);
             } else if let Some(will) = session.will.take() {
@@ -211,7 +211,7 @@ impl Oracle {
         };
         let before = || self.find_by(session, |kept| kept.before).filter(|_| is_last_word);
         let Some(name) = self.find(session).or_else(before) else { return Outcome::TakenOver };
-        let kept = self.sessions.get_mut(&name).expect("it was found");
+        let kept = self.sessions.get_mut(&name).expect("the session exists");
         let says_how_far =
             matches!(command, Command::Sent { .. } | Command::Received { .. } | Command::Progress { .. });
         kept.before.take_if(|_| says_how_far && kept.claim == session.claim);
@@ -342,7 +342,7 @@ impl Oracle {
 
     fn go_away(&mut self, name: &Name) {
         let time = self.time;
-        let session = self.sessions.get_mut(name).expect("it was named");
+        let session = self.sessions.get_mut(name).expect("the key was just listed");
         session.holder = None;
         if session.expiry_s == 0 {
             return self.end(name);
@@ -397,7 +397,7 @@ impl Oracle {
             Subscribed { number: is_queued.then(|| known.unwrap_or(position)), since: position }
         });
         let Subscribed { number: filter, since } = subscribed;
-        let session = self.sessions.get_mut(name).expect("it was found");
+        let session = self.sessions.get_mut(name).expect("the session exists");
         session.subscriptions.insert(subscribe.filter.to_owned(), subscribed);
         Outcome::Subscribed { filter, is_new, since }
     }
@@ -419,7 +419,7 @@ impl Oracle {
     fn publish(&mut self, position: Position, publish: &Publish<'_>) -> Outcome {
         if let Some(session) = &publish.session {
             let Some(name) = self.find(session) else { return Outcome::TakenOver };
-            let kept = self.sessions.get_mut(&name).expect("it was found");
+            let kept = self.sessions.get_mut(&name).expect("the session exists");
             if publish.packet_id > 0 && !kept.received.insert(publish.packet_id) {
                 return Outcome::Published(true);
             }
@@ -506,7 +506,7 @@ impl Oracle {
     /// Whether a message is above the floor of a session with a matching subscription.
     pub(crate) fn is_above_a_floor(&self, tenant: &str, position: Position) -> bool {
         let stored = self.messages.iter().find(|stored| stored.position == position);
-        let topic = stored.expect("it was published, and did not expire").message.topic();
+        let topic = stored.expect("the message was published and has not expired").message.topic();
         self.sessions.iter().any(|(name, session)| {
             let mut queues =
                 session.subscriptions.iter().filter(|(_, subscribed)| subscribed.number.is_some());

@@ -10,7 +10,7 @@ fn positions(waiting: &[query::Waiting]) -> Vec<Position> {
 }
 
 #[test]
-fn the_only_subscriber_takes_its_messages_out() {
+fn messages_are_deleted_when_the_sole_subscriber_finishes_them() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a", QoS::AtLeastOnce);
@@ -29,7 +29,7 @@ fn the_only_subscriber_takes_its_messages_out() {
 }
 
 #[test]
-fn what_several_have_read_is_swept_up_to_the_slowest() {
+fn a_queue_is_swept_up_to_the_floor_of_its_slowest_subscriber() {
     let mut rig = Rig::new();
     let (one, two) = (rig.claim(A, claim("one")), rig.claim(A, claim("two")));
     for session in [one, two] {
@@ -54,7 +54,7 @@ fn what_several_have_read_is_swept_up_to_the_slowest() {
 fn a_queue_without_subscribers_is_emptied() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
-    let filter = rig.subscribe(session, "a", QoS::AtLeastOnce).expect("it has a queue");
+    let filter = rig.subscribe(session, "a", QoS::AtLeastOnce).expect("a queue exists");
     rig.subscribe(session, "+", QoS::AtLeastOnce);
     for number in 0..3 {
         rig.publish("a", &number.to_string());
@@ -64,14 +64,14 @@ fn a_queue_without_subscribers_is_emptied() {
     // This sweep was proposed while the filter still had a subscriber.
     rig.lead(Command::Sweep(revoq_message_log::Sweep { tenant: "t", filter, until: first }));
     rig.sweep("t");
-    assert_eq!(rig.read(&session), "0 1 2", "the other queue has them");
+    assert_eq!(rig.read(&session), "0 1 2", "the other queue still holds the messages");
     rig.ask(A, Command::Unsubscribe { session, filter: "+" });
     rig.sweep("t");
     assert_eq!(rig.tables("t"), "APSX");
 }
 
 #[test]
-fn pages_keep_to_their_limits() {
+fn pages_respect_their_limits() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a", QoS::AtLeastOnce);
@@ -83,7 +83,7 @@ fn pages_keep_to_their_limits() {
     let index = rig.index;
     let page = |after, limits| {
         let page = query::page(&rig.store, ("t", session.number), after, index, limits);
-        page.expect("the rows are read")
+        page.expect("the read succeeds")
     };
     for (limits, expected) in
         [((9, 9999), 4), ((3, 9999), 3), ((9, 2 * size), 2), ((9, 0), 1), ((0, 9999), 1)]
@@ -95,5 +95,5 @@ fn pages_keep_to_their_limits() {
     }
     assert_eq!(page(Position(u64::MAX), (9, 9999)).messages, []);
     let nobody = query::page(&rig.store, ("t", Position(1)), Position::START, index, (9, 9999));
-    assert_eq!(nobody.expect("the rows are read").messages, []);
+    assert_eq!(nobody.expect("the read succeeds").messages, []);
 }

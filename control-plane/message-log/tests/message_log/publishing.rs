@@ -18,7 +18,7 @@ fn a_message_is_stored_once_and_read_once() {
     assert_eq!(waiting.len(), 1);
     let mut matching = waiting[0].filters.clone();
     matching.sort();
-    assert_eq!(matching, filters.map(|filter| filter.expect("it has a queue")));
+    assert_eq!(matching, filters.map(|filter| filter.expect("a queue exists")));
     let [Effect::Stored { position, publisher: Position::START, filters, .. }] = &rig.news[..] else {
         panic!("{:?}", rig.news)
     };
@@ -26,7 +26,7 @@ fn a_message_is_stored_once_and_read_once() {
 }
 
 #[test]
-fn the_publisher_is_named() {
+fn a_queued_message_records_its_publisher() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a", QoS::AtLeastOnce);
@@ -45,7 +45,7 @@ fn the_publisher_is_named() {
 }
 
 #[test]
-fn what_nobody_wants_is_not_stored() {
+fn a_message_that_matches_no_queue_is_not_stored() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "#", QoS::AtLeastOnce);
@@ -62,7 +62,7 @@ fn what_nobody_wants_is_not_stored() {
 }
 
 #[test]
-fn the_oldest_make_way_where_too_many_wait() {
+fn a_full_queue_drops_its_oldest_messages() {
     let mut rig = Rig::new();
     rig.limits.queue_messages = 16;
     let (one, two) = (rig.claim(A, claim("one")), rig.claim(A, claim("two")));
@@ -77,7 +77,7 @@ fn the_oldest_make_way_where_too_many_wait() {
     assert_eq!(
         rig.read(&one),
         "3 4 5 6 7 8 9 10 11 12 13 14 15 16",
-        "an eighth, so that it is not done each time"
+        "an eighth of the queue is dropped at once"
     );
     assert_eq!(rig.read(&two), rig.read(&one), "both queues were full");
     assert_eq!((rig.sums().queued, rig.sums().dropped), (14, 6));
@@ -98,11 +98,11 @@ fn a_client_that_is_slow_with_one_message_loses_no_others() {
         }
     }
     assert!(rig.read(&session).ends_with(" 39"), "{}", rig.read(&session));
-    assert!(rig.sums().dropped <= 2, "one that is stuck goes when the queue is full behind it, and no other");
+    assert!(rig.sums().dropped <= 2, "a full queue drops the stuck message, not the later ones");
 }
 
 #[test]
-fn a_queue_of_no_messages_holds_one() {
+fn a_queue_with_a_limit_of_zero_holds_one_message() {
     let mut rig = Rig::new();
     rig.limits.queue_messages = 0;
     let session = rig.claim(A, claim("c"));
@@ -114,7 +114,7 @@ fn a_queue_of_no_messages_holds_one() {
 }
 
 #[test]
-fn a_tenant_has_room_for_so_many_bytes() {
+fn queued_bytes_are_limited_per_tenant() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a", QoS::AtLeastOnce);

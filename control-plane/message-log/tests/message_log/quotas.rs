@@ -1,4 +1,4 @@
-//! Quotas: who pays when storage is full, and how the limits are derived.
+//! Quotas: which queues lose messages when storage is full, and how the limits are derived.
 
 use revoq_credentials::settings::quota::{Overflow, QuotaSettings};
 use revoq_message_log::query::{self, Consumer, Drops, STALLED_AFTER_MS, Sums};
@@ -22,7 +22,7 @@ pub(crate) fn quotas(overflow: Overflow, queue_bytes: u64) -> Quotas {
     Quotas::derive(None, &settings, &[LARGE_DISK], &[])
 }
 
-/// The bytes charged for a message of [`Rig::fill`], whose topic has one letter.
+/// The bytes charged for a message of [`TestLog::fill`], whose topic has one letter.
 fn unit() -> u64 {
     message("a", QoS::AtLeastOnce, false, "000").len() as u64 + MESSAGE_OVERHEAD
 }
@@ -32,7 +32,7 @@ fn publish_command<'b>(message: &'b [u8], groups: &[u64]) -> Command<'b> {
 }
 
 impl Rig {
-    /// Creates a rig whose tenants have room for this many messages of [`Rig::fill`].
+    /// Creates a log whose tenants have room for this many messages of [`TestLog::fill`].
     fn with_quota(overflow: Overflow, messages: u64) -> Rig {
         let mut rig = Rig::new();
         rig.set_quotas(quotas(overflow, messages * unit()));
@@ -71,7 +71,7 @@ impl Rig {
     fn evict(&mut self) {
         let mut commands = Vec::new();
         query::evictions(&self.store, "t", self.time, |evict| commands.push(evict))
-            .expect("the rows are read");
+            .expect("the read succeeds");
         for evict in commands {
             while self.lead(Command::Evict(evict.clone())) == Outcome::More {}
         }
@@ -79,7 +79,7 @@ impl Rig {
 
     fn drops(&self, session: &Session<'_>) -> (u64, u64) {
         let Drops { evicted, rejected } =
-            query::drops(&self.store, "t", session.number).expect("the rows are read");
+            query::drops(&self.store, "t", session.number).expect("the read succeeds");
         (evicted, rejected)
     }
 }
@@ -97,7 +97,7 @@ fn the_largest_offline_queue_loses_its_oldest_messages() {
     assert!(rig.read(&large).starts_with("005 006 "), "{}", rig.read(&large));
     assert_eq!((rig.waiting(&small).len(), rig.drops(&small), rig.drops(&large)), (6, (0, 0), (5, 0)));
 
-    let listed = query::largest_queues(&rig.store, "t", rig.time, 1).expect("the rows are read");
+    let listed = query::largest_queues(&rig.store, "t", rig.time, 1).expect("the read succeeds");
     let [queue] = &listed[..] else { panic!("{listed:?}") };
     assert_eq!((queue.filter.as_str(), queue.messages, queue.bytes), ("a", 54, 54 * unit()));
     assert_eq!(
@@ -105,7 +105,7 @@ fn the_largest_offline_queue_loses_its_oldest_messages() {
         (Consumer::Offline, &Some(("d".to_owned(), "large".to_owned())))
     );
     let late = rig.online("late", "a");
-    assert_eq!(rig.drops(&late), (0, 0), "it subscribed after the eviction");
+    assert_eq!(rig.drops(&late), (0, 0), "the session subscribed after the eviction");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_message_just_above_the_quota_is_rejected_and_evicts_nothing() {
     let mut rig = Rig::with_quota(Overflow::DropOldest, 64);
     let offline = rig.offline("offline", "a");
     rig.fill("a", 10);
-    let size = usize::try_from(64 * unit()).expect("it is small");
+    let size = usize::try_from(64 * unit()).expect("the size is small");
     assert_eq!(rig.publish("a", &"x".repeat(size)), Outcome::Full);
     rig.evict();
     assert_eq!(rig.consume(offline), 10);
@@ -169,7 +169,7 @@ fn reject_refuses_only_publishes_that_match_a_full_queue() {
 }
 
 #[test]
-fn a_consumer_never_pays_for_offline_sessions() {
+fn offline_sessions_never_cause_drops_for_an_active_consumer() {
     const OFFLINE: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
     for (seed, overflow) in (0..6).zip([Overflow::DropOldest, Overflow::Reject].into_iter().cycle()) {
         let (mut rig, mut random) = (Rig::with_quota(overflow, 64), Random(seed));
@@ -303,7 +303,7 @@ fn a_lowered_retained_quota_still_allows_replacement() {
 fn low_disk_space_stops_growth_but_not_consumers() {
     let mut rig = Rig::with_quota(Overflow::DropOldest, 1000);
     let (_, online) = (rig.offline("offline", "a"), rig.online("online", "b"));
-    let disk_room = i64::try_from(10 * unit()).expect("it is small");
+    let disk_room = i64::try_from(10 * unit()).expect("the size is small");
     rig.set_quotas(Quotas { disk_room, ..quotas(Overflow::DropOldest, GB) });
     assert_eq!((rig.fill("a", 12), rig.fill("b", 5), rig.consume(online)), (10, 5, 5));
     assert_eq!(rig.publish_as(&message("c", QoS::AtLeastOnce, true, "1")), Outcome::Full);
@@ -360,7 +360,7 @@ fn an_upgrade_evicts_nothing_from_a_backlog_above_the_default() {
 }
 
 #[test]
-fn only_tenants_above_their_fair_share_pay_for_the_total() {
+fn the_total_limit_restricts_only_tenants_above_their_fair_share() {
     let settings = QuotaSettings { total_bytes: Some(12 * GB), ..Default::default() };
     let tenants = [using(2 * GB), using(6 * GB), using(8 * GB)];
     let derived = Quotas::derive(None, &settings, &[LARGE_DISK], &tenants);

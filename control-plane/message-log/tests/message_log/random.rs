@@ -9,7 +9,7 @@ impl Random {
         let mut bits = self.0;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((bits ^ (bits >> 31)) % end as u64).expect("it is below the end")
+        usize::try_from((bits ^ (bits >> 31)) % end as u64).expect("it is less than `end`")
     }
 
     pub(crate) fn pick<T: Copy>(&mut self, from: &[T]) -> T {

@@ -14,7 +14,7 @@ pub(crate) fn found(rig: &Rig, tenant: &str, filter: &TopicFilter, limit: usize)
     let (mut found, mut after) = (Vec::new(), None);
     for _ in 0..1000 {
         let page = query::retained(&rig.store, tenant, filter, after.as_ref(), limit);
-        let (page, next) = page.expect("the rows are read");
+        let (page, next) = page.expect("the read succeeds");
         assert!(page.len() <= limit);
         found.extend(page.into_iter().map(|one| (one.topic, payload(&one.message))));
         match next {
@@ -22,18 +22,18 @@ pub(crate) fn found(rig: &Rig, tenant: &str, filter: &TopicFilter, limit: usize)
             None => return found,
         }
     }
-    panic!("the pages of {filter} come to no end");
+    panic!("paging through {filter} does not terminate");
 }
 
 #[test]
-fn the_last_message_of_a_topic_takes_the_place_of_the_one_before() {
+fn a_retained_message_replaces_the_previous_one() {
     let mut rig = Rig::new();
     let filter = "a".parse().expect("a filter");
     for payload in ["1", "2"] {
         assert_eq!(retain(&mut rig, "a", payload), Outcome::Published(false));
         assert_eq!(found(&rig, "t", &filter, 9), [("a".parse().expect("a topic"), payload.to_owned())]);
     }
-    let (page, _) = query::retained(&rig.store, "t", &filter, None, 9).expect("the rows are read");
+    let (page, _) = query::retained(&rig.store, "t", &filter, None, 9).expect("the read succeeds");
     assert_eq!(page[0].position.index(), rig.index);
     assert_eq!(found(&rig, "u", &filter, 9), [], "another tenant");
     retain(&mut rig, "a", "");
@@ -42,7 +42,7 @@ fn the_last_message_of_a_topic_takes_the_place_of_the_one_before() {
 
 /// Otherwise a subscriber could mistake the older message for the latest.
 #[test]
-fn a_message_without_room_takes_out_the_one_before() {
+fn a_retained_message_over_the_limit_deletes_the_previous_one() {
     let mut rig = Rig::new();
     retain(&mut rig, "a", "1");
     retain(&mut rig, "b", "1");
@@ -80,7 +80,7 @@ fn every_kind_of_filter_finds_its_topics_page_by_page() {
             topics.sort();
             let mut expected = expected.clone();
             expected.sort();
-            assert_eq!(topics, expected, "{filter}, {limit} a page");
+            assert_eq!(topics, expected, "{filter}, {limit} per page");
             assert!(found.iter().all(|(topic, payload)| payload == topic.as_str()));
         }
     }
@@ -103,7 +103,7 @@ impl revoq_rows::Reader for Counting<'_> {
 }
 
 #[test]
-fn topics_that_a_filter_cannot_match_are_passed_over() {
+fn topics_that_a_filter_cannot_match_are_skipped() {
     let mut rig = Rig::new();
     for device in ["d1", "d2", "d3"] {
         for number in 0..300 {
@@ -116,27 +116,27 @@ fn topics_that_a_filter_cannot_match_are_passed_over() {
     {
         let counting = Counting(&rig, std::cell::Cell::default());
         let filter: TopicFilter = filter.parse().expect("a filter");
-        let (page, next) = query::retained(&counting, "t", &filter, None, 10).expect("the rows are read");
+        let (page, next) = query::retained(&counting, "t", &filter, None, 10).expect("the read succeeds");
         assert_eq!((page.len(), next), (topics, None), "{filter}");
-        assert!(counting.1.get() <= looks_max, "{filter} looks at {} rows", counting.1.get());
+        assert!(counting.1.get() <= looks_max, "{filter} reads {} rows", counting.1.get());
     }
 }
 
 fn fetch(rig: &mut Rig, session: Session<'_>, next: Option<&str>) -> Outcome {
     let filter = "a/+".parse().expect("a filter");
-    let (found, _) = query::retained(&rig.store, "t", &filter, None, 10).expect("the rows are read");
+    let (found, _) = query::retained(&rig.store, "t", &filter, None, 10).expect("the read succeeds");
     let stands = found.iter().map(|one| Stands { position: one.position, topic: one.topic.as_str() });
     let fetch = Fetch { session, filter: "a/+", messages: stands.collect(), next };
     rig.ask(A, Command::Fetch(fetch))
 }
 
 fn reads_after(rig: &Rig, session: Session<'_>) -> Option<String> {
-    let resumed = query::resumed(&rig.store, "t", session.number).expect("the rows are read");
+    let resumed = query::resumed(&rig.store, "t", session.number).expect("the read succeeds");
     resumed.subscriptions.into_iter().find_map(|subscription| subscription.reads_after)
 }
 
 #[test]
-fn what_a_session_has_read_of_it_waits_for_the_session() {
+fn fetched_retained_messages_are_queued_for_the_session() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a/+", QoS::ExactlyOnce);
@@ -149,30 +149,30 @@ fn what_a_session_has_read_of_it_waits_for_the_session() {
     rig.subscribe(other, "a/+", QoS::ExactlyOnce);
     assert_eq!(reads_after(&rig, other), Some(String::new()));
     assert_eq!(fetch(&mut rig, other, Some("a/2")), Outcome::Done);
-    assert_eq!(reads_after(&rig, other).as_deref(), Some("a/2"), "it goes on there after whatever happens");
+    assert_eq!(reads_after(&rig, other).as_deref(), Some("a/2"), "the resume point is stored");
     let waiting = rig.waiting(&other);
     assert!(waiting.iter().all(|one| one.is_retained && one.filters.len() == 1));
     assert_eq!(rig.read(&other), "a/1 a/2 a/3");
-    assert_eq!(rig.read(&session), "a/1 a/2 a/3", "these came as they were published");
-    let known = query::message(&rig.store, "t", waiting[0].position).expect("the rows are read");
-    assert_eq!(known.as_ref(), waiting.first(), "it may have to be sent again");
+    assert_eq!(rig.read(&session), "a/1 a/2 a/3", "these were queued when published");
+    let known = query::message(&rig.store, "t", waiting[0].position).expect("the read succeeds");
+    assert_eq!(known.as_ref(), waiting.first(), "the message can be read for resending");
     assert_eq!(fetch(&mut rig, other, None), Outcome::Done);
     assert_eq!(reads_after(&rig, other), None);
     assert_eq!(fetch(&mut rig, other, None), Outcome::Done);
-    assert_eq!(rig.waiting(&other).len(), 6, "nothing was to be read any more");
+    assert_eq!(rig.waiting(&other).len(), 6, "a fetch after the last page queues nothing");
     let all: Vec<_> = rig.waiting(&other).iter().map(|one| one.position).collect();
     rig.finish(other, all[5], &all);
-    assert_eq!(rig.sums().queued, 3, "those of the other session");
+    assert_eq!(rig.sums().queued, 3, "the other session's messages remain");
 }
 
 #[test]
-fn an_older_one_does_not_follow_a_newer_one() {
+fn a_replaced_retained_message_is_not_fetched() {
     let mut rig = Rig::new();
     rig.publish_as(&message("a/1", QoS::AtLeastOnce, true, "old"));
     let session = rig.claim(A, claim("c"));
     rig.subscribe(session, "a/+", QoS::AtLeastOnce);
     let filter = "a/+".parse().expect("a filter");
-    let (found, _) = query::retained(&rig.store, "t", &filter, None, 10).expect("the rows are read");
+    let (found, _) = query::retained(&rig.store, "t", &filter, None, 10).expect("the read succeeds");
     rig.publish_as(&message("a/1", QoS::AtLeastOnce, true, "new"));
     let messages = vec![Stands { position: found[0].position, topic: "a/1" }];
     rig.ask(A, Command::Fetch(Fetch { session, filter: "a/+", messages, next: None }));

@@ -42,7 +42,7 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// Creates a rig in which both processes have been greeted.
+    /// Creates a log in which both processes are registered.
     pub(crate) fn new() -> Rig {
         let mut rig = Rig {
             store: MemoryStore::new(),
@@ -61,7 +61,7 @@ impl Rig {
     /// Applies an entry and checks all invariants.
     pub(crate) fn apply(&mut self, entry: &Bytes) -> Vec<Effect> {
         self.index += 1;
-        let applied = apply(&self.store, self.index, entry).expect("the rows are read");
+        let applied = apply(&self.store, self.index, entry).expect("the read succeeds");
         self.lives.follow(&applied.writes);
         self.store.commit(&applied.writes);
         check(&self.store);
@@ -89,14 +89,14 @@ impl Rig {
         self.sort(effects, Some(from), first)
     }
 
-    /// Returns the outcomes, and stores the other effects in `news`.
+    /// Returns the outcomes, and stores the other effects in the `effects` field.
     fn sort(&mut self, effects: Vec<Effect>, asked: Option<Process>, first: u64) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         self.news.clear();
         for effect in effects {
             match effect {
                 Effect::Answer { to, number, outcome, .. } => {
-                    assert_eq!((to, number), (asked, first + outcomes.len() as u64), "answers are in order");
+                    assert_eq!((to, number), (asked, first + outcomes.len() as u64), "responses are ordered");
                     outcomes.push(outcome);
                 }
                 other => self.news.push(other),
@@ -107,7 +107,7 @@ impl Rig {
 
     pub(crate) fn ask(&mut self, from: Process, command: Command<'_>) -> Outcome {
         let outcomes = self.send(from, &[command]);
-        assert_eq!(outcomes.len(), 1, "one answer: {outcomes:?}, {:?}", self.news);
+        assert_eq!(outcomes.len(), 1, "expected one response: {outcomes:?}, {:?}", self.news);
         outcomes[0]
     }
 
@@ -123,7 +123,7 @@ impl Rig {
         let tenant = claim.client.tenant;
         match self.ask(from, Command::Claim(claim)) {
             Outcome::Claimed { session: number, claim, .. } => Session { tenant, number, claim },
-            other => panic!("the claim came to {other:?}"),
+            other => panic!("the claim failed: {other:?}"),
         }
     }
 
@@ -132,7 +132,7 @@ impl Rig {
         let terms = terms(qos);
         match self.ask(A, Command::Subscribe(Subscribe { session, filter, terms: &terms, group: None })) {
             Outcome::Subscribed { filter, .. } => filter,
-            other => panic!("the subscription came to {other:?}"),
+            other => panic!("the subscription failed: {other:?}"),
         }
     }
 
@@ -166,8 +166,8 @@ impl Rig {
         let end = Position::end_of(self.index);
         while after < end {
             let of = (session.tenant, session.number);
-            let page = query::page(&self.store, of, after, self.index, (2, 1000)).expect("the rows are read");
-            assert!(page.until > after, "pages come to an end");
+            let page = query::page(&self.store, of, after, self.index, (2, 1000)).expect("the read succeeds");
+            assert!(page.until > after, "each page makes progress");
             assert!(
                 page.messages
                     .iter()
@@ -177,7 +177,7 @@ impl Rig {
             after = page.until;
             waiting.extend(page.messages);
         }
-        assert!(waiting.is_sorted_by(|one, next| one.position < next.position), "in order, each once");
+        assert!(waiting.is_sorted_by(|one, next| one.position < next.position), "sorted and distinct");
         waiting
     }
 
@@ -190,7 +190,7 @@ impl Rig {
     /// Sweeps until no unneeded messages remain.
     pub(crate) fn sweep(&mut self, tenant: &str) {
         for _ in 0..100 {
-            let lingering = query::lingering(&self.store, tenant).expect("the rows are read");
+            let lingering = query::lingering(&self.store, tenant).expect("the read succeeds");
             if lingering.is_empty() {
                 return;
             }
@@ -198,7 +198,7 @@ impl Rig {
                 self.lead(Command::Sweep(Sweep { tenant, filter, until }));
             }
         }
-        panic!("sweeping comes to no end");
+        panic!("sweeping does not terminate");
     }
 
     pub(crate) fn tick(&mut self, after_s: u64) {
@@ -207,7 +207,7 @@ impl Rig {
     }
 
     pub(crate) fn sums(&self) -> query::Sums {
-        query::sums(&self.store, "t").expect("the rows are read")
+        query::sums(&self.store, "t").expect("the read succeeds")
     }
 
     /// Returns the payloads of the wills that the last entry published.
@@ -275,7 +275,7 @@ pub(crate) fn message(topic: &str, qos: QoS, retain: bool, payload: &str) -> Vec
     expiring(topic, qos, retain, payload, None)
 }
 
-/// Encodes a message that was received at the rig's start time.
+/// Encodes a message that was received at the test log's start time.
 pub(crate) fn expiring(topic: &str, qos: QoS, retain: bool, payload: &str, expiry_s: Option<u32>) -> Vec<u8> {
     received(1_000_000, topic, (qos, retain), payload, expiry_s)
 }
@@ -297,7 +297,7 @@ pub(crate) fn received(
 
 pub(crate) fn decoded(message: &[u8]) -> Arc<Message> {
     let message = Message::decode(&mut Bytes::copy_from_slice(message), Epoch(0));
-    Arc::new(message.expect("what is stored is a message"))
+    Arc::new(message.expect("the stored message is valid"))
 }
 
 pub(crate) fn payload(message: &[u8]) -> String {

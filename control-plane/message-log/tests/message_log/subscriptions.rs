@@ -10,7 +10,7 @@ fn interest(filter: &str, is_wanted: bool) -> Effect {
 }
 
 #[test]
-fn the_first_subscriber_and_the_last_are_news() {
+fn interest_changes_with_the_first_and_last_subscriber() {
     let mut rig = Rig::new();
     let (one, two) = (rig.claim(A, claim("one")), rig.claim(A, claim("two")));
     let number = rig.subscribe(one, "a/+", QoS::AtLeastOnce);
@@ -23,11 +23,11 @@ fn the_first_subscriber_and_the_last_are_news() {
     assert_eq!(rig.ask(A, leave(one)), Outcome::Unsubscribed(false));
     assert_eq!(rig.ask(A, leave(two)), Outcome::Unsubscribed(true));
     assert_eq!(rig.news, [interest("a/+", false)]);
-    assert_ne!(rig.subscribe(one, "a/+", QoS::AtLeastOnce), number, "it is another queue");
+    assert_ne!(rig.subscribe(one, "a/+", QoS::AtLeastOnce), number, "the filter gets a new queue");
 }
 
 #[test]
-fn messages_come_from_the_subscription_on() {
+fn a_subscription_receives_only_later_messages() {
     let mut rig = Rig::new();
     let (one, two) = (rig.claim(A, claim("one")), rig.claim(A, claim("two")));
     rig.subscribe(one, "a", QoS::AtLeastOnce);
@@ -53,13 +53,13 @@ fn a_subscription_that_is_replaced_keeps_its_messages() {
         rig.ask(A, Command::Subscribe(Subscribe { session, filter: "a", terms: &terms, group: None }));
     let Outcome::Subscribed { filter, is_new: false, .. } = outcome else { panic!("{outcome:?}") };
     assert_eq!((filter, rig.read(&session).as_str()), (before, "1"));
-    let resumed = query::resumed(&rig.store, "t", session.number).expect("the rows are read");
+    let resumed = query::resumed(&rig.store, "t", session.number).expect("the read succeeds");
     assert_eq!(resumed.subscriptions.len(), 1);
     assert_eq!((&resumed.subscriptions[0].terms, resumed.subscriptions[0].number), (&terms, before));
 }
 
 #[test]
-fn messages_wait_only_for_subscriptions_that_ask_for_more_than_qos_0() {
+fn messages_are_queued_only_for_subscriptions_above_qos_0() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     assert_eq!(rig.subscribe(session, "a", QoS::AtMostOnce), None);
@@ -71,11 +71,11 @@ fn messages_wait_only_for_subscriptions_that_ask_for_more_than_qos_0() {
     assert_eq!(rig.publish("a", "3"), Outcome::Published(false));
     rig.sweep("t");
     assert_eq!(rig.sums().queued, 0);
-    assert_eq!(rig.subscribe(session, "$share/g/a", QoS::AtLeastOnce), None, "its members take turns");
+    assert_eq!(rig.subscribe(session, "$share/g/a", QoS::AtLeastOnce), None, "no queue without a group");
 }
 
 #[test]
-fn a_tenant_may_use_so_many_shapes_of_filters() {
+fn filter_shapes_are_limited_per_tenant() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     let filter = |bits: u32| {
@@ -89,15 +89,15 @@ fn a_tenant_may_use_so_many_shapes_of_filters() {
     let terms = terms(QoS::AtLeastOnce);
     let one_more = || Command::Subscribe(Subscribe { session, filter: "a", terms: &terms, group: None });
     assert_eq!(rig.ask(A, one_more()), Outcome::Full);
-    let resumed = query::resumed(&rig.store, "t", session.number).expect("the rows are read");
-    assert_eq!(resumed.subscriptions.len(), 256, "a subscription that is refused is gone");
+    let resumed = query::resumed(&rig.store, "t", session.number).expect("the read succeeds");
+    assert_eq!(resumed.subscriptions.len(), 256, "the rejected subscription is removed");
     rig.subscribe(session, "n/n/n/n/n/n/n/m", QoS::AtLeastOnce);
     rig.ask(A, Command::Unsubscribe { session, filter: &filter(7) });
     assert!(matches!(rig.ask(A, one_more()), Outcome::Subscribed { .. }));
 }
 
 #[test]
-fn every_filter_is_shown() {
+fn filters_are_listed_until_the_callback_returns_false() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     for filter in ["a/+", "b", "#"] {
@@ -108,6 +108,6 @@ fn every_filter_is_shown() {
         shown.push(filter.to_string());
         shown.len() < 2
     };
-    query::filters(&rig.store, "t", each).expect("the rows are read");
-    assert_eq!(shown, ["#", "a/+"], "until it is enough");
+    query::filters(&rig.store, "t", each).expect("the read succeeds");
+    assert_eq!(shown, ["#", "a/+"], "the callback stops the listing");
 }

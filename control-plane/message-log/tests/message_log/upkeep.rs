@@ -18,7 +18,7 @@ fn judged(id: &str, revision: u64) -> Claim<'_> {
 }
 
 #[test]
-fn the_clients_of_a_process_that_is_lost_are_away() {
+fn the_clients_of_a_lost_process_go_offline() {
     let words = message("w", QoS::AtLeastOnce, false, "gone");
     let mut rig = Rig::new();
     let kept = rig.claim(A, Claim { will: will(&words, 0), ..claim("kept") });
@@ -35,7 +35,7 @@ fn the_clients_of_a_process_that_is_lost_are_away() {
 
 /// Each stepwise operation gets more work than fits in one step.
 #[test]
-fn much_is_done_in_steps() {
+fn large_operations_run_in_steps() {
     let words = message("w", QoS::AtLeastOnce, false, "gone");
     let mut rig = Rig::new();
     let reader = rig.claim(B, claim("reader"));
@@ -54,7 +54,7 @@ fn much_is_done_in_steps() {
     assert_eq!([rig.lead(purge(1, false)), rig.lead(purge(1, false))], [Outcome::More, Outcome::Done]);
     assert_eq!(rig.sums().sessions, 1);
     rig.ask(A, Command::Unsubscribe { session: reader, filter: "w" });
-    let lingering = query::lingering(&rig.store, "t").expect("the rows are read");
+    let lingering = query::lingering(&rig.store, "t").expect("the read succeeds");
     let (filter, until) = lingering[0];
     let sweep = || Command::Sweep(revoq_message_log::Sweep { tenant: "t", filter, until });
     assert_eq!([rig.lead(sweep()), rig.lead(sweep())], [Outcome::More, Outcome::Done]);
@@ -62,7 +62,7 @@ fn much_is_done_in_steps() {
 }
 
 #[test]
-fn a_credential_takes_its_sessions_along() {
+fn purging_a_credential_ends_its_sessions() {
     let words = message("w", QoS::AtLeastOnce, false, "gone");
     for publishes_wills in [false, true] {
         let mut rig = Rig::new();
@@ -79,7 +79,7 @@ fn a_credential_takes_its_sessions_along() {
 }
 
 #[test]
-fn claims_that_were_judged_before_are_refused_for_a_day() {
+fn claims_evaluated_before_a_purge_are_rejected_for_a_day() {
     let mut rig = Rig::new();
     rig.lead(purge(5, false));
     rig.tick(23 * HOUR);
@@ -89,17 +89,17 @@ fn claims_that_were_judged_before_are_refused_for_a_day() {
     rig.tick(23 * HOUR);
     assert_eq!(rig.ask(A, Command::Claim(judged("c", 8))), Outcome::JudgeAgain);
     rig.tick(HOUR);
-    assert_eq!(rig.tables(""), "N", "nothing is remembered for ever");
+    assert_eq!(rig.tables(""), "N", "the purge record has expired");
 }
 
 #[test]
-fn a_process_that_was_replaced_is_not_heard() {
+fn commands_from_a_replaced_process_are_ignored() {
     let mut rig = Rig::new();
     let session = rig.claim(A, claim("c"));
     let new = Process { incarnation: [9; 16], ..A };
     rig.lead(Command::Greet(new));
     assert_eq!(rig.send(A, &[Command::Detach(detach(client("c"), &session))]), []);
-    assert_eq!(query::processes(&rig.store), Ok(vec![A]), "it still holds its clients");
+    assert_eq!(query::processes(&rig.store), Ok(vec![A]), "the old process still holds its clients");
     rig.claim(new, claim("d"));
     rig.lead(Command::Greet(new));
     rig.claim(new, claim("e"));
@@ -109,7 +109,7 @@ fn a_process_that_was_replaced_is_not_heard() {
 
 /// The node's previous process opened a stream before it exited, and that stream arrives late.
 #[test]
-fn a_process_goes_on_that_was_replaced_by_mistake() {
+fn a_process_that_was_replaced_by_mistake_resumes() {
     let mut rig = Rig::new();
     let new = Process { incarnation: [9; 16], ..A };
     rig.lead(Command::Greet(new));

@@ -1,4 +1,4 @@
-//! Wills with `Rule::AuthorizeWills` enabled.
+//! Wills with `UpgradeRule::AuthorizeWills` enabled.
 
 use revoq_message_log::query::{Author, PendingWill};
 use revoq_message_log::{
@@ -33,7 +33,7 @@ fn disconnect(rig: &mut Rig, session: &Session<'_>, will_check: Option<WillCheck
 }
 
 fn pending(rig: &Rig) -> Vec<PendingWill> {
-    query::pending_wills(&rig.store, Position::START).expect("the rows are read")
+    query::pending_wills(&rig.store, Position::START).expect("the read succeeds")
 }
 
 fn decide(wills: &[PendingWill], is_authorized: bool) -> Command<'static> {
@@ -46,7 +46,7 @@ type Trigger = fn(&mut Rig, &Session<'_>);
 
 /// Every way in which a will fires, with its delay.
 const TRIGGERS: [(&str, u32, Trigger); 10] = [
-    ("an earlier release reports the end", 0, |rig, session| disconnect(rig, session, None)),
+    ("an earlier release reports the disconnect", 0, |rig, session| disconnect(rig, session, None)),
     ("the node's authorization is too old", 0, |rig, session| {
         disconnect(rig, session, Some(WillCheck::AuthorizedUntil(rig.time)));
     }),
@@ -106,7 +106,7 @@ fn a_will_is_published_only_once_it_is_authorized() {
             assert_eq!(
                 (rig.wills().len(), rig.sums().retained),
                 (0, is_authorized.into()),
-                "{way}: decided twice"
+                "{way}: second decision"
             );
             assert!(!rig.tables("").contains(['J', 'O']), "{way}: {}", rig.tables(""));
         }
@@ -114,7 +114,7 @@ fn a_will_is_published_only_once_it_is_authorized() {
 }
 
 #[test]
-fn until_the_rule_is_enabled_wills_are_published_as_earlier_releases_do() {
+fn wills_are_published_immediately_until_the_rule_is_enabled() {
     for (way, delay_s, trigger) in TRIGGERS {
         let mut rig = Rig::new();
         let session = connect(&mut rig, delay_s);
@@ -174,14 +174,14 @@ fn a_will_that_was_taken_over_before_the_upgrade_has_no_author() {
 }
 
 #[test]
-fn more_wills_than_one_command_decides_are_all_found() {
+fn pending_wills_beyond_the_limit_of_one_command_are_paged() {
     let (mut rig, words) = (authorizing(), words());
     let ids: Vec<String> = (0..=WILLS_MAX).map(|number| number.to_string()).collect();
     let claims = ids.iter().map(|id| Command::Claim(Claim { will: will(&words, 0), ..claim(id) }));
     rig.send(A, &claims.collect::<Vec<_>>());
     while rig.lead(Command::Lost(A)) == Outcome::More {}
     let first = pending(&rig);
-    let rest = query::pending_wills(&rig.store, first[WILLS_MAX - 1].position).expect("the rows are read");
+    let rest = query::pending_wills(&rig.store, first[WILLS_MAX - 1].position).expect("the read succeeds");
     assert_eq!(rig.lead(decide(&[first.clone(), rest.clone()].concat(), true)), Outcome::Unknown, "too many");
     for (wills, expected) in [(first, WILLS_MAX), (rest, 1)] {
         assert_eq!(rig.lead(decide(&wills, true)), Outcome::Done);
