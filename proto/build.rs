@@ -1,4 +1,4 @@
-//! Compiles the `.proto` files with a compiler written in Rust: no `protoc` is needed.
+//! Compiles the `.proto` files with `protox`, so that `protoc` is not needed.
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,20 +1,21 @@
-//! The gRPC codec of all services: protobuf, in buffers that begin small.
+//! The gRPC codec of all services: protobuf with small initial buffers.
 //!
-//! Each stream has a buffer for each direction for as long as it is open, and a broker's watch is open always: on a
-//! replica it is their beginning that counts, a thousand times. A message that is larger makes its buffer grow.
+//! Each open stream holds one buffer per direction, and every broker keeps a watch stream open. With a
+//! thousand brokers, the initial size therefore dominates a replica's buffer memory. Buffers grow for larger
+//! messages.
 use std::marker::PhantomData;
 
 use prost::Message;
 use tonic::codec::BufferSettings;
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-/// Bytes of a buffer at first. The smallest size that `bytes` allocates anew when one is used up; most messages of a
-/// watch have less.
+/// The initial buffer size in bytes. This is the smallest capacity that `bytes` reallocates when a buffer is
+/// used up, and most watch messages are smaller.
 const BUFFER: usize = 1_024;
-/// Messages that are ready together leave together up to about so many bytes: tonic's own default.
+/// Ready messages are batched up to about this many bytes, which is tonic's default.
 const TOGETHER: usize = 32 * 1_024;
 
-/// A [`tonic::codec::Codec`] for messages of type `T` out and `U` in, both protobuf.
+/// A protobuf [`tonic::codec::Codec`] that encodes `T` and decodes `U`.
 #[derive(Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 

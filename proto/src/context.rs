@@ -1,5 +1,7 @@
-//! The bundle with which an administrator (or a tool) reaches a cluster, as TOML. Reading and writing files is
-//! the callers' business; a bundle holds a private key, so its file's mode is [`FILE_MODE`].
+//! The TOML bundle with which an administrator or a tool connects to a cluster.
+//!
+//! Callers read and write the files. A bundle contains a private key, so its file must have the mode
+//! [`FILE_MODE`].
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -7,37 +9,38 @@ use serde::{Deserialize, Serialize};
 use crate::client::Identity;
 use crate::{Error, input, pem};
 
-/// Readable by its owner alone.
+/// The mode of a bundle file, which only its owner can access.
 pub const FILE_MODE: u32 = 0o600;
 
-/// Cluster, endpoints, and the identity to use there.
+/// A cluster's endpoints, and an administrator's credentials for it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bundle {
     /// The cluster's name.
     pub cluster: String,
-    /// `host:port` of replicas, any order; at least one.
+    /// The replicas' `host:port` addresses, in any order. Must not be empty.
     pub endpoints: Vec<String>,
-    /// The cluster authority's certificate, PEM.
+    /// The cluster authority's certificate in PEM.
     pub authority: String,
-    /// The administrator's certificate, PEM, leaf first.
+    /// The administrator's certificate chain in PEM, leaf first.
     pub certificate: String,
-    /// Its private key, PKCS#8 PEM.
+    /// The administrator's private key in PKCS#8 PEM.
     pub key: String,
 }
 
 impl Bundle {
-    /// Reads TOML and checks that every part is there and is what it should be. Unknown keys are ignored, so
-    /// that an older program reads a newer bundle.
+    /// Parses and validates a bundle. Unknown keys are ignored, so that an older release can read a newer
+    /// bundle.
     ///
     /// # Errors
-    /// [`Error::Bundle`] naming the key, or [`Error::Pem`].
+    /// [`Error::Bundle`] if the TOML is invalid or lacks a key, and the errors of [`Bundle::check`].
     pub fn parse(text: &str) -> Result<Bundle, Error> {
         let bundle: Bundle = input::toml(text).map_err(Error::Bundle)?;
         bundle.check()?;
         Ok(bundle)
     }
 
-    /// As [`Bundle::parse`] does: endpoints present, PEM with certificates and a key inside.
+    /// Checks that there are endpoints, that they are valid, and that the PEM fields hold certificates and a
+    /// key.
     ///
     /// # Errors
     /// [`Error::NoEndpoint`], [`Error::Address`] or [`Error::Pem`].
@@ -54,13 +57,13 @@ impl Bundle {
         Ok(())
     }
 
-    /// The TOML text, to be written with [`FILE_MODE`].
+    /// Serializes the bundle. Write the result to a file with [`FILE_MODE`].
     #[must_use]
     pub fn to_toml(&self) -> String {
-        toml::to_string_pretty(self).expect("strings and a list of strings are TOML")
+        toml::to_string_pretty(self).expect("strings always serialize to TOML")
     }
 
-    /// The identity for [`crate::client::ControlChannel`].
+    /// Returns the identity for a [`crate::client::ControlChannel`].
     #[must_use]
     pub fn identity(&self) -> Identity {
         Identity {
@@ -72,7 +75,7 @@ impl Bundle {
 }
 
 impl fmt::Debug for Bundle {
-    // The key stays out of logs.
+    // Keep the key out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Bundle")
             .field("cluster", &self.cluster)
@@ -98,14 +101,14 @@ mod tests {
     #[test]
     fn round_trip() {
         let text = bundle().to_toml();
-        assert_eq!(Bundle::parse(&text).expect("own output"), bundle());
+        assert_eq!(Bundle::parse(&text).expect("round trip"), bundle());
         let newer = format!("later = true\n{text}");
         assert_eq!(Bundle::parse(&newer).expect("unknown keys are ignored"), bundle());
         assert!(!format!("{:?}", bundle()).contains("PRIVATE"));
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_field() {
         let broken = |change: fn(&mut Bundle), expected: &str| {
             let mut bundle = bundle();
             change(&mut bundle);

@@ -1,36 +1,36 @@
-//! What can be wrong with what this crate reads: addresses, PEM, bundles, tokens.
+//! Errors in addresses, PEM text, bundles and tokens.
 
-/// An input of this crate that cannot be used, with what to do about it.
+/// An invalid input.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
     /// An endpoint that is not `host:port`.
     #[error("control-plane endpoint {value:?}: expected host:port, for example 10.0.0.7:9440")]
     Address {
-        /// What was given.
+        /// The invalid endpoint.
         value: String,
     },
-    /// No endpoint at all.
-    #[error("no control-plane endpoint is given: name at least one host:port")]
+    /// The list of endpoints is empty.
+    #[error("no control-plane endpoint is configured: specify at least one host:port")]
     NoEndpoint,
-    /// PEM text that holds something else than is needed.
+    /// PEM text that is malformed or lacks the required block.
     #[error("{what}: {reason}")]
     Pem {
-        /// Which text: "certificate", "private key" ...
+        /// The name of the input, such as "certificate" or "private key".
         what: String,
-        /// What is wrong with it, and what is expected.
+        /// The problem, and the expected content.
         reason: String,
     },
-    /// The TLS library refused the certificate or the key.
-    #[error("the certificate and key cannot be used for TLS: check that they belong together")]
+    /// The TLS library rejected the certificate or the key.
+    #[error("the certificate and key cannot be used for TLS: check that the key matches the certificate")]
     Tls(#[source] tonic::transport::Error),
     /// A bundle whose TOML does not parse or lacks a field.
     #[error("not an administrator bundle: {0}")]
     Bundle(String),
-    /// A join token that is not one.
-    #[error("join token: {0}; make a new one with `revoqctl cluster join`")]
+    /// A malformed join token.
+    #[error("join token: {0}; create a new one with `revoqctl cluster join`")]
     Token(&'static str),
-    /// The libraries make no key of a secret.
-    #[error("no key follows from the shared secret")]
+    /// The cryptography libraries failed to derive a key from a shared secret.
+    #[error("cannot derive a key from the shared secret")]
     Secret,
 }

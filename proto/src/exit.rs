@@ -1,7 +1,7 @@
-//! Exit proofs: a broker process signs a statement of its own exit in advance, and keeps it where only a successor can
-//! use it.
+//! Exit proofs: a broker process signs a statement of its own exit in advance, and stores it where only a
+//! successor can use it.
 //!
-//! The proof is a bearer secret. It permits nothing but removing that one node, and does not reveal the node's key.
+//! The proof is a bearer secret. It only permits removing that one node, and does not reveal the node's key.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use rcgen::{KeyPair, SigningKey as _};
@@ -12,7 +12,8 @@ use crate::v1::ExitProof;
 const CONTEXT: &[u8] = b"revoq: the process with this node certificate has exited\0";
 
 impl ExitProof {
-    /// Signs the proof for a node certificate (DER) with its P-256 key. Only one process may ever have that key.
+    /// Signs the proof for a node certificate (DER) with its P-256 key. Only one process may ever have that
+    /// key.
     ///
     /// # Errors
     /// If the key cannot sign.

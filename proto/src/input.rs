@@ -1,5 +1,5 @@
-//! Files that people bring: certificates, keys, passwords, configuration. They are read up to a limit, and decoded as
-//! editors and shells save them.
+//! Reads user-supplied files: certificates, keys, passwords and configuration. Their size is limited, and the
+//! text encodings of common editors and shells are accepted.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -8,52 +8,53 @@ use std::path::Path;
 
 use serde::de::DeserializeOwned;
 
-/// Bytes of a file. Larger ones are no certificate, key, password or configuration.
+/// The maximum file size in bytes. No certificate, key, password or configuration file is larger.
 pub const SIZE_MAX: u64 = 1 << 20;
 
-/// Characters that look like those of TOML and are others: web pages and word processors put them there.
+/// Characters that web pages and word processors insert, and that look like TOML's spaces and quotes.
 const LOOKALIKES: [char; 7] =
     ['\u{a0}', '\u{200b}', '\u{feff}', '\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}'];
 
-/// The content of a file. A device that never ends, such as `/dev/zero`, is refused as too large.
+/// Reads a file. An endless device such as `/dev/zero` is rejected as too large.
 ///
 /// # Errors
-/// Those of the system, and [`io::ErrorKind::InvalidData`] for more than [`SIZE_MAX`].
+/// I/O errors, and [`io::ErrorKind::InvalidData`] if the file exceeds [`SIZE_MAX`].
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     take(File::open(path)?)
 }
 
-/// As [`read`], from what is open already, such as standard input.
+/// Like [`read`], but for an open source such as standard input.
 ///
 /// # Errors
-/// As [`read`].
+/// See [`read`].
 pub fn take(source: impl Read) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     source.take(SIZE_MAX + 1).read_to_end(&mut content)?;
     if content.len() as u64 > SIZE_MAX {
-        let reason = "larger than 1 MiB: this is no certificate, key, password or configuration";
+        let reason = "larger than 1 MiB: too large for a certificate, key, password or configuration";
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
     Ok(content)
 }
 
-/// [`text`] of a file.
+/// Reads a file and decodes it with [`text`].
 ///
 /// # Errors
-/// As [`read`] and [`text`].
+/// See [`read`] and [`text`].
 pub fn read_text(path: &Path) -> io::Result<String> {
     Ok(text(&read(path)?)?.into_owned())
 }
 
-/// The text of a file's content: UTF-8 with or without a byte-order mark, or UTF-16 with one, as PowerShell writes it. Each
-/// line ends in `\n`, whether Windows, Unix or an old Mac ended it.
+/// Decodes UTF-8 with an optional byte-order mark, or UTF-16 with a byte-order mark, as PowerShell writes it.
+/// CRLF and CR line endings are converted to `\n`.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidData`] with the line that is in another encoding: it is not guessed which.
+/// [`io::ErrorKind::InvalidData`], with the line number, for any other encoding. The encoding is never
+/// guessed.
 pub fn text(content: &[u8]) -> io::Result<Cow<'_, str>> {
     let (text, undecoded) = decode(content);
     let problem = match (text.find('\0'), undecoded) {
-        (Some(at), _) => Some((at, "has a NUL: this is no text, or UTF-16 without a byte-order mark")),
+        (Some(at), _) => Some((at, "contains NUL (binary data, or UTF-16 without a byte-order mark)")),
         (None, Some(at)) => Some((at, "is neither UTF-8 nor UTF-16 with a byte-order mark")),
         (None, None) => None,
     };
@@ -67,21 +68,23 @@ pub fn text(content: &[u8]) -> io::Result<Cow<'_, str>> {
     Ok(Cow::Owned(text.replace("\r\n", "\n").replace('\r', "\n")))
 }
 
-/// As [`text`] for formats like PEM, whose own part is ASCII: what stands around that may be in any encoding.
+/// A lossy variant of [`text`] for ASCII formats such as PEM, where the surrounding text may be in any
+/// encoding.
 #[must_use]
 pub fn loose_text(content: &[u8]) -> String {
-    // ASCII in UTF-16 without a byte-order mark has a NUL beside each character.
+    // Dropping NULs recovers ASCII from UTF-16 that has no byte-order mark.
     decode(content).0.replace('\0', "")
 }
 
-/// Reads TOML.
+/// Parses TOML.
 ///
 /// # Errors
-/// The line and what is wrong there. The line is not repeated: it may hold a token or a key.
+/// A message with the line number and the problem. It does not quote the line, which may contain a token or
+/// key.
 pub fn toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| {
         let message = error.message().trim_end();
-        // What lacks a key is the text as a whole.
+        // The span of a missing-key error covers the whole text, so there is no line to report.
         let Some(span) = error.span().filter(|span| span.len() < text.len()) else {
             return message.to_owned();
         };
@@ -90,7 +93,7 @@ pub fn toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
         let lookalike = line.chars().find(|character| LOOKALIKES.contains(character));
         let hint = lookalike.map_or(String::new(), |found| {
             format!(
-                "; the line has the character U+{:04X}: type the spaces and quotes anew",
+                "; the line contains the character U+{:04X}: retype its spaces and quotes",
                 u32::from(found)
             )
         });
@@ -98,13 +101,14 @@ pub fn toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-/// The number of the line, from 1, in which this byte stands.
+/// Returns the one-based number of the line that contains offset `byte`.
 pub(crate) fn line_at(text: &str, byte: usize) -> usize {
     let before = text.get(..byte).unwrap_or(text).replace("\r\n", "\n");
     1 + before.matches(['\r', '\n']).count()
 }
 
-/// The text, with U+FFFD for what is in no encoding that the content names, and the place of the first of those.
+/// Decodes `content`, replacing invalid sequences with U+FFFD. Also returns the offset of the first
+/// replacement.
 fn decode(content: &[u8]) -> (Cow<'_, str>, Option<usize>) {
     match content {
         [0xff, 0xfe, units @ ..] => utf16(units, u16::from_le_bytes),
@@ -119,7 +123,7 @@ fn decode(content: &[u8]) -> (Cow<'_, str>, Option<usize>) {
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> (Cow<'static, str>, Option<usize>) {
     let (units, half) = bytes.as_chunks();
-    // Half a unit at the end is as wrong as half a surrogate pair.
+    // Treat a trailing odd byte as an unpaired surrogate, so that it is reported as invalid.
     let half = (!half.is_empty()).then_some(0xd800);
     let (mut text, mut undecoded) = (String::with_capacity(units.len()), None);
     for character in char::decode_utf16(units.iter().copied().map(unit).chain(half)) {
@@ -140,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_in_which_a_text_is_saved_is_the_same_text() {
+    fn all_supported_encodings_decode_to_the_same_text() {
         let plain = "# Gerät № 5 😀\nname = 'a'\n";
         for saved in [
             plain.as_bytes().to_vec(),
@@ -150,21 +154,21 @@ mod tests {
             utf16_of(plain, &[0xff, 0xfe], u16::to_le_bytes),
             utf16_of(&plain.replace('\n', "\r\n"), &[0xfe, 0xff], u16::to_be_bytes),
         ] {
-            assert_eq!(text(&saved).expect("it says how it is encoded"), plain, "{saved:?}");
+            assert_eq!(text(&saved).expect("a supported encoding"), plain, "{saved:?}");
         }
         assert_eq!(text(b"").expect("empty"), "");
     }
 
     #[test]
-    fn what_is_in_no_named_encoding_is_refused_with_its_line() {
+    fn unsupported_encodings_are_rejected_with_the_line_number() {
         let unmarked = utf16_of("a\nb\n", &[], u16::to_le_bytes);
         for (saved, expected) in [
             (&b"name = 'a'\r\n\r\ncity = 'K\xf6ln'\r\n"[..], "line 3 is neither UTF-8 nor UTF-16"),
             (b"a\r\r\xe9", "line 3 "),
             (b"\xff\xfea\0\n\0\x00\xd8", "line 2 is neither"),
             (b"\xff\xfea\0\n\0b", "line 2 is neither"),
-            (&unmarked, "line 1 has a NUL: this is no text, or UTF-16 without a byte-order mark"),
-            (b"\xff\xfe\0\0a\0\0\0", "line 1 has a NUL"),
+            (&unmarked, "line 1 contains NUL (binary data, or UTF-16 without a byte-order mark)"),
+            (b"\xff\xfe\0\0a\0\0\0", "line 1 contains NUL"),
         ] {
             let error = text(saved).expect_err(expected);
             assert_eq!(error.kind(), io::ErrorKind::InvalidData);
@@ -174,15 +178,15 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ends_is_refused() {
+    fn endless_input_is_rejected() {
         let error = read(Path::new("/dev/zero")).expect_err("too large").to_string();
         assert!(error.starts_with("larger than 1 MiB"), "{error}");
         let whole = vec![b'x'; 1 << 20];
-        assert_eq!(take(&whole[..]).expect("as large as allowed").len(), 1 << 20);
+        assert_eq!(take(&whole[..]).expect("exactly the limit").len(), 1 << 20);
     }
 
     #[test]
-    fn errors_in_toml_name_the_line_and_not_what_it_says() {
+    fn toml_errors_give_the_line_number_but_not_its_content() {
         for (file, expected) in [
             ("a = 1\ntoken = secret\n", "line 2: "),
             ("a = 1\ntoken\u{a0}= 'secret'\n", "U+00A0"),

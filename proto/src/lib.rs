@@ -1,18 +1,19 @@
-//! The wire: protobuf services, generated code, conversion to the domain.
+//! Protobuf services, generated code, and conversions to and from domain types.
 //!
 //! - [`v1`]: messages, clients and servers, generated from `proto/revoq/v1/*.proto`.
-//! - [`codec`]: how their messages are encoded.
-//! - [`convert`]: wire to domain and back. Generated types stop there, in the API adapters and in the clients.
-//! - [`backup`]: what the file of a backup says of itself.
-//! - [`client`]: channels to the control plane, with fail-over between its replicas.
-//! - [`context`] and [`token`]: what an administrator or a new node is handed to find and trust a cluster.
-//! - [`input`]: files that people bring, whatever saved them.
-//! - [`listen`]: where a program listens that was not told.
+//! - [`codec`]: the gRPC codec.
+//! - [`convert`]: conversions to and from domain types. Only API adapters and clients use generated types.
+//! - [`backup`]: the header of a backup file.
+//! - [`client`]: channels to the control plane, with failover between replicas.
+//! - [`context`] and [`token`]: administrator bundles and join tokens.
+//! - [`input`]: reading user-supplied files in various text encodings.
+//! - [`listen`]: default listen addresses.
 //! - [`memory`]: the memory limit of the process.
-//! - [`open_files`]: how many of them a process may have, and what its peers leave.
-//! - [`pem`]: the text form of certificates and keys.
-//! - [`repeat`]: what the refusal of a repeated state change carries.
-//! - [`scram`]: what is kept of a password.
+//! - [`open_files`]: the file descriptor limit, and reserves that connections cannot use up.
+//! - [`pem`]: PEM encoding and decoding of certificates and keys.
+//! - [`repeat`]: error metadata for a repeated state transition.
+//! - [`scram`]: password verifiers.
+//! - [`secret`]: authentication with a shared secret.
 
 pub mod backup;
 pub mod client;
@@ -33,7 +34,7 @@ pub mod token;
 
 pub use error::Error;
 
-/// Generated from `proto/revoq/v1/*.proto`; the comments there are its documentation.
+/// Generated from `proto/revoq/v1/*.proto`, including the documentation.
 #[allow(
     missing_docs,
     unreachable_pub,
@@ -49,26 +50,26 @@ pub mod v1 {
 /// The compiled `.proto` files, for gRPC server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// The largest gRPC message that either side sends or accepts, in bytes. It is also tonic's default for
-/// decoding, so that a client which sets nothing agrees.
+/// The largest gRPC message that either side sends or accepts, in bytes. It equals tonic's default decoding
+/// limit, so clients need no configuration.
 pub const GRPC_MESSAGE_MAX: usize = 4 * 1024 * 1024;
 
 /// Replaces [`GRPC_MESSAGE_MAX`] in the services `Messages` and `Retained`, where a page may end with the
 /// largest MQTT message that the message log stores.
 pub const GRPC_PAGE_MAX: usize = 24 * 1024 * 1024;
 
-/// Broker nodes that one names at most as those to which it has no link. The rest is left out: so many show that it is cut
-/// off.
+/// The maximum number of missing mesh links that a broker node reports. This many is enough to show that the
+/// node is isolated.
 pub const NO_LINK_TO_MAX: usize = 64;
 
-/// The metadata of the answer to `Credentials.Watch` that says after which revision its events begin, so that a client
-/// that asked for "from now on" can go on at another replica before it has seen any event.
+/// The response metadata key of `Credentials.Watch` that holds the revision after which the events start. It
+/// lets a client that started at the current revision resume on another replica before it has seen any event.
 pub const WATCH_REVISION: &str = "revoq-revision";
 
-/// Request metadata that limits a call to one tenant. The response carries the same key with the tenant that the call
-/// was limited to, whether requested or because the caller is bound to it. Replicas without the feature `tenant-scope`
-/// ignore the key and do not return it.
+/// Request metadata that limits a call to one tenant. The response carries the same key with the tenant that
+/// the call was limited to, whether requested or because the caller is bound to it. Replicas without the
+/// feature `tenant-scope` ignore the key and do not return it.
 pub const TENANT_SCOPE: &str = "revoq-tenant";
 
-/// The DNS name in each replica's certificate: clients know replicas by address and check this name.
+/// The DNS name in every replica's certificate. Clients connect by address and verify this name.
 pub const SERVER_NAME: &str = "control-plane.revoq";

@@ -49,8 +49,8 @@ mod tests {
         let root = tempfile::tempdir().expect("a temporary directory");
         for (name, content) in files {
             let file = root.path().join(name);
-            create_dir_all(file.parent().expect("a parent")).expect("it is made");
-            write(file, content).expect("it is written");
+            create_dir_all(file.parent().expect("a parent")).expect("creating the directory");
+            write(file, content).expect("writing the file");
         }
         limit(root.path())
     }

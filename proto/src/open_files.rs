@@ -1,9 +1,9 @@
-//! How many files this process may have open, sockets included, and how many its peers leave to everything else.
+//! The process's file descriptor limit, and the reserves that incoming connections cannot use.
 //!
-//! Whoever can open connections can take every descriptor of a process. Then the store cannot begin its next file, and no
-//! administrator gets through. So listeners turn away connections that come too close to the limit. The system gives a new
-//! socket the lowest number that is free: as long as no accepted socket keeps one of the highest numbers, those are left to the
-//! process itself.
+//! Anyone who can open connections could otherwise exhaust the descriptors, so that the store could not
+//! create files and administrators could not connect. Listeners therefore reject connections that come too
+//! close to the limit. The kernel gives each new socket the lowest free descriptor, so rejecting sockets with
+//! high numbers reserves those numbers for the process itself.
 
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,26 +11,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustix::net::{Shutdown, shutdown};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What any program needs beside its peers: connections of its own, files that it reads, sources of events.
+/// Descriptors reserved for the process itself: outgoing connections, files and event sources.
 const OWN: u64 = 32;
-/// What each kind of peer leaves to the more important ones.
+/// Descriptors that each kind of peer leaves for the kinds with higher priority.
 const SHARE: u64 = 32;
 
-/// The sum of all [`Kept`].
+/// The total of all [`Kept`] reservations.
 static KEPT: AtomicU64 = AtomicU64::new(0);
 
-/// Who connects, the least important first.
+/// The kind of peer that connects, in ascending order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Peer {
-    /// Clients of a broker node.
+    /// MQTT clients of a broker node.
     Client,
-    /// Those who ask for health and metrics.
+    /// Clients of the health and metrics endpoints.
     Monitor,
-    /// Administrators, broker nodes and replicas, at the control plane.
+    /// Administrators, broker nodes and replicas that connect to the control plane.
     Cluster,
 }
 
-/// Files that no peer may use up while this lives.
+/// A reservation of file descriptors, which is released on drop.
 #[derive(Debug)]
 pub struct Kept(u64);
 
@@ -40,29 +40,29 @@ impl Drop for Kept {
     }
 }
 
-/// Keeps so many open files from all peers of this process, beside what others of it keep.
+/// Reserves `count` file descriptors that no peer may use, in addition to any other reservations.
 #[must_use]
 pub fn keep(count: u64) -> Kept {
     KEPT.fetch_add(count, Ordering::Relaxed);
     Kept(count)
 }
 
-/// Raises the limit of open files as far as the system permits, and answers with it. The usual one of 1,024 is meant for programs
-/// that wait for their sockets by `select`, which cannot count further.
+/// Raises the soft limit on open files to the hard limit, and returns the resulting limit. The usual default
+/// of 1,024 exists only for programs that use `select`.
 pub fn raise_limit() -> u64 {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    // Where it fails, the limit that is in force counts.
+    // On failure, the current limit stays in effect.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     limit()
 }
 
-/// Whether a connection that was just accepted leaves enough open files to others. One that does not is shut down; the caller
-/// drops it and counts it.
+/// Returns whether a newly accepted connection leaves enough descriptors in reserve. If not, the socket is
+/// shut down, and the caller must drop it and count the rejection.
 pub fn admits(peer: Peer, socket: impl AsFd) -> bool {
     let number = u64::try_from(socket.as_fd().as_raw_fd()).unwrap_or(u64::MAX);
     let is_admitted = number < open_to(peer, limit(), KEPT.load(Ordering::Relaxed));
     if !is_admitted {
-        // The peer may have gone already.
+        // The peer may already have disconnected.
         let _ = shutdown(socket, Shutdown::Both);
     }
     is_admitted
@@ -72,7 +72,8 @@ fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// The numbers below this one are open to `peer`. Where the limit is low, a quarter of it is kept: a small store needs no more.
+/// Returns the exclusive upper bound of the descriptors that `peer` may use. The process's own reserve is
+/// capped at a quarter of the limit, which is enough for a small store.
 fn open_to(peer: Peer, limit: u64, kept: u64) -> u64 {
     let left = match peer {
         Peer::Client => 2 * SHARE,
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_more_important_find_room_where_others_do_not() {
+    fn higher_priority_peers_may_use_more_descriptors() {
         for (limit, kept, expected) in [
             (1024, 0, [928, 960, 992]),
             (1024, 320, [704, 736, 768]),
@@ -95,7 +96,7 @@ mod tests {
             (64, 0, [0, 16, 48]),
         ] {
             let open = [Peer::Client, Peer::Monitor, Peer::Cluster].map(|peer| open_to(peer, limit, kept));
-            assert_eq!(open, expected, "limit {limit}, {kept} kept");
+            assert_eq!(open, expected, "limit {limit}, {kept} reserved");
         }
     }
 }

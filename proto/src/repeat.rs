@@ -1,4 +1,4 @@
-//! Metadata of a refused `Credentials.Transition` that repeats an earlier one.
+//! Error metadata for a `Credentials.Transition` that is rejected because it repeats an earlier one.
 //!
 //! A caller that lost the first response still needs a revision whose fence it can wait for.
 
@@ -18,13 +18,13 @@ pub fn with_revision(mut status: Status, revision: u64) -> Status {
     status
 }
 
-/// The revision that [`with_revision`] or [`with_unchanged`] added.
+/// Returns the revision that [`with_revision`] or [`with_unchanged`] added.
 #[must_use]
 pub fn revision(status: &Status) -> Option<u64> {
     status.metadata().get(REVISION)?.to_str().ok()?.parse().ok()
 }
 
-/// Marks the refusal as "already in the requested state", and adds the response that describes this.
+/// Marks the error as "already in the requested state", and adds the response that describes this.
 #[must_use]
 pub fn with_unchanged(mut status: Status, response: &TransitionResponse) -> Status {
     status.metadata_mut().insert_bin(UNCHANGED, MetadataValue::from_bytes(&response.encode_to_vec()));
@@ -34,7 +34,7 @@ pub fn with_unchanged(mut status: Status, response: &TransitionResponse) -> Stat
     }
 }
 
-/// The response that [`with_unchanged`] added.
+/// Returns the response that [`with_unchanged`] added.
 #[must_use]
 pub fn unchanged(status: &Status) -> Option<TransitionResponse> {
     TransitionResponse::decode(status.metadata().get_bin(UNCHANGED)?.to_bytes().ok()?).ok()

@@ -1,4 +1,5 @@
-//! What is kept of a password. `revoqctl` makes it itself, so that the password goes nowhere; the REST API does it for its programs.
+//! Password verifiers. `revoqctl` derives them locally, so that it never sends the password. The REST API
+//! derives them on behalf of its clients.
 use std::borrow::Cow;
 use std::num::NonZeroU32;
 
@@ -7,29 +8,28 @@ use aws_lc_rs::hmac::{HMAC_SHA256, Key, Tag, sign};
 use aws_lc_rs::pbkdf2::{PBKDF2_HMAC_SHA256, derive};
 use revoq_credentials::{NameError, Verifier, check_iterations};
 
-/// Characters of a password, at most.
 const PASSWORD_CHARACTERS_MAX: usize = 256;
 const LENGTH: usize = 32;
 
-/// A password as clients prepare it, by `SASLprep` (RFC 4013): what looks the same is the same.
+/// Normalizes a password with `SASLprep` (RFC 4013), as clients do.
 ///
 /// # Errors
-/// What a password must be, where this is none.
+/// Returns the rule that the password violates.
 pub fn prepare(password: &str) -> Result<Cow<'_, str>, &'static str> {
     let prohibited =
-        "it has characters that SASLprep (RFC 4013) does not allow, such as control characters and emoji";
+        "it contains characters that SASLprep (RFC 4013) prohibits, such as control characters and emoji";
     let prepared = stringprep::saslprep(password).map_err(|_| prohibited)?;
     if prepared.is_empty() || prepared.chars().count() > PASSWORD_CHARACTERS_MAX {
-        return Err("give 1 to 256 characters");
+        return Err("it must have 1 to 256 characters");
     }
     Ok(prepared)
 }
 
-/// The verifier of a password for SCRAM-SHA-256 (RFC 5802 section 3, RFC 7677). Each needs a random salt of its own.
+/// Derives a SCRAM-SHA-256 verifier (RFC 5802 section 3, RFC 7677). Use a new random salt for each verifier.
 ///
 /// # Errors
-/// For a password that is empty, too long, or has characters that `SASLprep` prohibits, and for a number of iterations that is
-/// out of range. The password is not repeated.
+/// Fails if the password is empty, is too long or contains characters that `SASLprep` prohibits, or if
+/// `iterations` is out of range. The error never contains the password.
 pub fn verifier(password: &str, salt: Vec<u8>, iterations: u32) -> Result<Verifier, NameError> {
     let prepared =
         prepare(password).map_err(|rule| NameError { field: "password", value: "…".to_owned(), rule })?;
@@ -54,11 +54,11 @@ mod tests {
     use super::*;
 
     fn scram(verifier: Verifier) -> ScramVerifier {
-        let Verifier::Scram(scram) = verifier else { panic!("it is for SCRAM") };
+        let Verifier::Scram(scram) = verifier else { panic!("expected a SCRAM verifier") };
         scram
     }
 
-    /// RFC 7677 section 3: the keys of its exchange, which the broker's own test goes through.
+    /// Checks the keys of the example in RFC 7677 section 3. A broker test runs the full exchange.
     #[test]
     fn the_example_of_rfc_7677() {
         let salt = b"\x5b\x6d\x99\x68\x9d\x12\x35\x8e\xec\xa0\x4b\x14\x12\x36\xfa\x81".to_vec();
@@ -71,13 +71,13 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_prepared() {
+    fn passwords_are_normalized_and_validated() {
         let made = |password: &str, iterations| verifier(password, vec![7; 16], iterations);
         let keys = |password: &str| {
             let verifier = scram(made(password, 4_096).expect("a password"));
             (*verifier.stored_key(), *verifier.server_key())
         };
-        assert_eq!(keys("I\u{ad}X"), keys("IX"), "a soft hyphen is nothing (RFC 4013 section 3)");
+        assert_eq!(keys("I\u{ad}X"), keys("IX"), "a soft hyphen is removed (RFC 4013 section 3)");
         assert_eq!(keys("\u{2168}"), keys("IX"), "the Roman numeral nine");
         assert_eq!(keys("a\u{a0}b"), keys("a b"));
         assert_ne!(keys("user"), keys("USER"));
@@ -87,7 +87,7 @@ mod tests {
             ("a\u{7}b", "SASLprep"),
             (&"x".repeat(257), "1 to 256"),
         ] {
-            let error = made(wrong, 4_096).expect_err("no password").to_string();
+            let error = made(wrong, 4_096).expect_err("an invalid password").to_string();
             assert!(error.contains(expected) && !error.contains('x'), "{error}");
         }
         for wrong in [0, 4_095, 1_000_001] {

@@ -1,7 +1,8 @@
 //! A secret that processes of a cluster share before they have certificates.
 //!
-//! Who knows it can serve under a key that follows from it, so that who knows it too can check whom it talks to. Then it shows another
-//! value that follows from the secret. The secret itself goes nowhere.
+//! The server uses a TLS key derived from the secret, so a client that knows the secret can verify the
+//! server. The client then sends a proof that is also derived from the secret. The secret itself is never
+//! transmitted.
 
 use std::fmt;
 
@@ -14,24 +15,25 @@ use zeroize::Zeroizing;
 use crate::client::Tls;
 use crate::{Error, pem};
 
-/// Whoever reaches a replica can try secrets against its key: one that people think up would be found.
+/// Anyone who can reach a replica can test guesses against its public key, so a human-chosen secret would be
+/// cracked.
 const CHARACTERS_MIN: usize = 32;
 
 const SEED: &[u8] = b"revoq: the key of who serves those that share the secret";
 const PROOF: &[u8] = b"revoq: who asks shares the secret";
 const BACKUP: &[u8] = b"revoq: the key of a backup";
 
-/// Who shares a secret.
+/// The group of nodes that shares a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharers {
-    /// Replicas that look for their cluster.
+    /// Replicas that bootstrap or discover their cluster.
     Replicas,
-    /// Broker nodes that join, and the replicas.
+    /// Joining broker nodes and the replicas.
     Brokers,
 }
 
 impl Sharers {
-    /// The DNS name under which replicas serve them.
+    /// Returns the TLS server name under which replicas serve this group.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -41,7 +43,7 @@ impl Sharers {
     }
 }
 
-/// The same text wherever it is known.
+/// A shared secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Zeroizing<String>);
 
@@ -51,24 +53,24 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// With which a replica serves those who share a secret.
+/// The TLS certificate and key that a replica presents to holders of the secret.
 pub struct ServerKey {
-    /// DER.
+    /// The self-signed certificate in DER.
     pub certificate: Vec<u8>,
-    /// PKCS#8, DER.
+    /// The private key in PKCS#8 DER.
     pub key: Zeroizing<Vec<u8>>,
 }
 
 impl Secret {
-    /// Takes any text that is long enough; white space around it does not count.
+    /// Accepts any text of at least 32 characters, ignoring leading and trailing whitespace.
     ///
     /// # Errors
-    /// What was expected.
+    /// Returns a description of the expected input.
     pub fn parse(text: &str) -> Result<Secret, String> {
         let text = text.trim();
         if text.chars().count() < CHARACTERS_MIN {
             return Err(format!(
-                "expected at least {CHARACTERS_MIN} random characters, the same wherever it is known; `openssl rand -hex 32` makes some"
+                "expected at least {CHARACTERS_MIN} random characters, identical on every node; generate them with `openssl rand -hex 32`"
             ));
         }
         Ok(Secret(Zeroizing::new(text.to_owned())))
@@ -78,29 +80,29 @@ impl Secret {
         Key::new(HMAC_SHA256, self.0.as_bytes())
     }
 
-    /// What is shown to a replica that proved to know the secret.
+    /// Returns the proof to send to a replica, once that replica has proved that it knows the secret.
     #[must_use]
     pub fn proof(&self) -> Vec<u8> {
         sign(&self.key(), PROOF).as_ref().to_vec()
     }
 
-    /// Whether it was shown by somebody who knows the secret.
+    /// Returns whether `proof` was derived from this secret.
     #[must_use]
     pub fn is_proven_by(&self, proof: &[u8]) -> bool {
         verify(&self.key(), PROOF, proof).is_ok()
     }
 
-    /// The key of one backup. Another salt gives another key.
+    /// Derives the encryption key of one backup. Each salt yields a different key.
     #[must_use]
     pub fn backup_key(&self, salt: &[u8]) -> Zeroizing<Vec<u8>> {
         let all = Zeroizing::new(sign(&self.key(), BACKUP).as_ref().to_vec());
         Zeroizing::new(sign(&Key::new(HMAC_SHA256, &all), salt).as_ref().to_vec())
     }
 
-    /// The key that follows from the secret.
+    /// Derives the server's TLS key from the secret, and self-signs a certificate for it.
     ///
     /// # Errors
-    /// [`Error::Secret`]: the libraries refuse it.
+    /// [`Error::Secret`] if the cryptography libraries reject the key.
     pub fn server_key(&self, sharers: Sharers) -> Result<ServerKey, Error> {
         let seed = sign(&self.key(), SEED);
         let pair = Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).map_err(|_| Error::Secret)?;
@@ -112,10 +114,10 @@ impl Secret {
         Ok(ServerKey { certificate: certificate.der().to_vec(), key })
     }
 
-    /// For calls to a replica that shares the secret.
+    /// Returns the TLS configuration for calling a replica that shares the secret.
     ///
     /// # Errors
-    /// As [`Secret::server_key`].
+    /// See [`Secret::server_key`].
     pub fn tls(&self, sharers: Sharers) -> Result<Tls, Error> {
         let certificate_pem = pem::encode(pem::CERTIFICATE, &self.server_key(sharers)?.certificate);
         Ok(Tls::Shared { certificate_pem, name: sharers.name() })

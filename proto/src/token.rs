@@ -1,4 +1,4 @@
-//! The join token: what a new node is given to find out whom to trust, and to be trusted once.
+//! Join tokens, with which a new node and the control plane authenticate each other.
 use std::fmt;
 use std::str::FromStr;
 
@@ -12,18 +12,18 @@ const PREFIX: &str = "revoq1";
 
 /// `revoq1.<base64url of the cluster authority's certificate>.<base64url of the secret>`.
 ///
-/// The certificate lets the new node check the control plane before it shows the secret. The cluster keeps
+/// The certificate lets the new node verify the control plane before it sends the secret. The cluster stores
 /// only [`JoinToken::hash`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// The cluster authority's certificate, DER.
+    /// The cluster authority's certificate in DER.
     pub authority_der: Vec<u8>,
     /// 32 random bytes.
     pub secret: [u8; 32],
 }
 
 impl JoinToken {
-    /// SHA-256 of the secret: what the control plane stores and compares.
+    /// Returns the SHA-256 hash of the secret, which the control plane stores and compares.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         Sha256::digest(self.secret).into()
@@ -39,7 +39,7 @@ impl fmt::Display for JoinToken {
 }
 
 impl fmt::Debug for JoinToken {
-    // A secret: logs must not carry it.
+    // Keep the secret out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JoinToken(..)")
     }
@@ -59,12 +59,12 @@ impl FromStr for JoinToken {
             .decode(authority)
             .ok()
             .filter(|der| !der.is_empty())
-            .ok_or(Error::Token("its certificate is not base64url, or empty: it may be cut short"))?;
+            .ok_or(Error::Token("the certificate is empty or not base64url (possibly truncated)"))?;
         let secret = URL_SAFE_NO_PAD
             .decode(secret)
             .ok()
             .and_then(|s| <[u8; 32]>::try_from(s).ok())
-            .ok_or(Error::Token("its secret is not 32 bytes of base64url: it may be cut short"))?;
+            .ok_or(Error::Token("the secret is not 32 bytes of base64url (possibly truncated)"))?;
         Ok(JoinToken { authority_der, secret })
     }
 }
@@ -78,12 +78,12 @@ mod tests {
         let token = JoinToken { authority_der: vec![0x30, 0x82, 0xff], secret: [0xa5; 32] };
         let text = token.to_string();
         assert!(text.starts_with("revoq1.MIL_."));
-        assert_eq!(format!(" {text}\n").parse::<JoinToken>().expect("own output"), token);
+        assert_eq!(format!(" {text}\n").parse::<JoinToken>().expect("round trip"), token);
         assert_eq!(format!("{token:?}"), "JoinToken(..)");
     }
 
     #[test]
-    fn damage_is_refused() {
+    fn malformed_tokens_are_rejected() {
         let token = JoinToken { authority_der: vec![1, 2, 3], secret: [9; 32] };
         let text = token.to_string();
         for damaged in [

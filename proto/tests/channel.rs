@@ -1,4 +1,4 @@
-//! Channels against servers that answer, refuse, hang, die, or are somebody else.
+//! Tests of channels against servers that respond, fail, hang, crash, or belong to another cluster.
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,13 +39,13 @@ impl Pki {
     }
 }
 
-/// What a replica does with a call.
+/// How a mock replica handles a call.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Manner {
     Answer,
     Refuse(Code),
     Hang,
-    /// It answers nothing more, not even the transport's pings.
+    /// Stops responding entirely, even to HTTP/2 pings.
     Freeze,
 }
 
@@ -64,10 +64,10 @@ impl Tenants for Replica {
         self.calls.fetch_add(1, Ordering::SeqCst);
         match self.manner {
             Manner::Answer => Ok(Response::new(v1::ChangeResponse { revision: 7, ..Default::default() })),
-            Manner::Refuse(code) => Err(Status::new(code, "so it is")),
+            Manner::Refuse(code) => Err(Status::new(code, "mock error")),
             Manner::Hang => std::future::pending().await,
             Manner::Freeze => {
-                // Its runtime has one thread.
+                // This blocks the runtime's only thread.
                 std::thread::sleep(FROZEN_FOR);
                 Err(Status::aborted("too late"))
             }
@@ -78,11 +78,11 @@ impl Tenants for Replica {
         &self,
         _: Request<v1::ListTenantsRequest>,
     ) -> Result<Response<v1::ListTenantsResponse>, Status> {
-        Err(Status::unimplemented("not asked for here"))
+        Err(Status::unimplemented("not used in these tests"))
     }
 }
 
-/// A replica on a runtime of its own, so that it can die with its connections.
+/// A mock replica with its own runtime, so that killing it also closes its connections.
 struct Running {
     address: String,
     calls: Arc<AtomicUsize>,
@@ -129,7 +129,7 @@ impl Drop for Running {
     }
 }
 
-/// An address where nobody listens.
+/// Returns an address with no listener.
 fn deserted() -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     listener.local_addr().expect("bound").to_string()
@@ -146,17 +146,17 @@ async fn create(channel: Channel) -> Result<u64, Status> {
 }
 
 #[tokio::test]
-async fn the_next_replica_when_one_is_gone() {
+async fn fails_over_when_a_replica_is_down() {
     let pki = Pki::new();
     let (gone, live) = (deserted(), Running::start(&pki, Manner::Answer));
     let channel = channel(&pki, &[&gone, &live.address]);
     assert_eq!(channel.call(Persistence::CHANGE, create).await.expect("answered"), 7);
-    assert_eq!(channel.current().0, live.address, "the one that answers stays preferred");
-    assert_eq!(channel.clone().current().0, live.address, "clones know it too");
+    assert_eq!(channel.current().0, live.address, "the responding replica stays preferred");
+    assert_eq!(channel.clone().current().0, live.address, "clones share the preference");
 }
 
 #[tokio::test]
-async fn a_change_moves_on_from_a_replica_that_is_unavailable() {
+async fn a_change_fails_over_from_an_unavailable_replica() {
     let pki = Pki::new();
     let first = Running::start(&pki, Manner::Refuse(Code::Unavailable));
     let second = Running::start(&pki, Manner::Answer);
@@ -172,11 +172,11 @@ async fn a_refusal_is_final() {
     let second = Running::start(&pki, Manner::Answer);
     let channel = channel(&pki, &[&first.address, &second.address]);
     let status = channel.call(Persistence::READ, create).await.expect_err("refused");
-    assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, "so it is"));
+    assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, "mock error"));
     assert_eq!(second.calls(), 0);
 }
 
-/// Calls the first of two replicas, which dies with the call in its hands.
+/// Calls the first of two replicas, and kills it while it handles the call.
 async fn die_during(persistence: Persistence) -> (Result<u64, Status>, usize) {
     let pki = Pki::new();
     let mut first = Running::start(&pki, Manner::Hang);
@@ -190,12 +190,12 @@ async fn die_during(persistence: Persistence) -> (Result<u64, Status>, usize) {
     };
     tokio::time::timeout(PATIENCE, taken).await.expect("the call arrives");
     first.kill();
-    let answer = tokio::time::timeout(PATIENCE, call).await.expect("it is noticed").expect("no panic");
+    let answer = tokio::time::timeout(PATIENCE, call).await.expect("the call ends").expect("no panic");
     (answer, second.calls())
 }
 
 #[tokio::test]
-async fn a_change_is_not_repeated_when_it_may_have_happened() {
+async fn a_change_with_an_unknown_outcome_is_not_retried() {
     let (answer, repeated) = die_during(Persistence::CHANGE).await;
     let status = answer.expect_err("unknown");
     assert!(status.code() == Code::Unknown && !is_unsent(&status), "{status:?}");
@@ -214,7 +214,7 @@ async fn a_change_at_a_replica_that_freezes_is_unknown() {
     let tls = Tls::from(pki.identity("administrator"));
     let channel = ControlChannel::new(&[&first.address, &second.address], &tls, options);
     let channel = channel.expect("good addresses");
-    // The transport calls it UNAVAILABLE, which a replica says when it has done nothing.
+    // The transport reports UNAVAILABLE, which from a replica would mean that nothing was changed.
     let status = channel.call(Persistence::CHANGE, create).await.expect_err("unknown");
     assert_eq!(status.code(), Code::Unknown, "{status:?}");
     assert!(status.message().contains(&first.address), "{status:?}");
@@ -222,13 +222,13 @@ async fn a_change_at_a_replica_that_freezes_is_unknown() {
 }
 
 #[tokio::test]
-async fn a_read_is_repeated_elsewhere() {
+async fn a_read_is_retried_on_another_replica() {
     let (answer, repeated) = die_during(Persistence::READ).await;
     assert_eq!((answer.expect("answered"), repeated), (7, 1));
 }
 
 #[tokio::test]
-async fn a_replica_that_does_not_answer() {
+async fn only_reads_fail_over_after_a_response_timeout() {
     let pki = Pki::new();
     let (first, second) = (Running::start(&pki, Manner::Hang), Running::start(&pki, Manner::Answer));
     let channel = channel(&pki, &[&first.address, &second.address]);
@@ -243,12 +243,12 @@ async fn a_replica_that_does_not_answer() {
 }
 
 #[tokio::test]
-async fn nobody_answers() {
+async fn the_error_lists_all_unreachable_replicas() {
     let pki = Pki::new();
     let (one, two) = (deserted(), deserted());
     let channel = channel(&pki, &[&one, &two]);
     let persistence = Persistence::CHANGE.with_patience(Duration::from_millis(200));
-    let status = channel.call(persistence, create).await.expect_err("nobody");
+    let status = channel.call(persistence, create).await.expect_err("no replica is running");
     assert_eq!(status.code(), Code::Unavailable);
     for expected in [one.as_str(), two.as_str(), "refused"] {
         assert!(status.message().contains(expected), "{}", status.message());
@@ -257,17 +257,17 @@ async fn nobody_answers() {
 }
 
 #[tokio::test]
-async fn only_our_own_control_plane_is_trusted() {
+async fn a_replica_of_another_cluster_is_not_trusted() {
     let (ours, theirs) = (Pki::new(), Pki::new());
     let stranger = Running::start(&theirs, Manner::Answer);
     let status = channel(&ours, &[&stranger.address]).call(Persistence::CHANGE, create).await;
-    let status = status.expect_err("not ours");
+    let status = status.expect_err("an untrusted server");
     assert!(is_unsent(&status) && status.message().contains("invalid peer certificate"), "{status:?}");
     assert_eq!(stranger.calls(), 0);
 }
 
 #[tokio::test]
-async fn what_cannot_be_used_is_refused_at_once() {
+async fn invalid_configuration_is_rejected_before_connecting() {
     let pki = Pki::new();
     let tls = Tls::from(pki.identity("administrator"));
     let refused = |addresses: &[&str], tls: &Tls| {
@@ -281,5 +281,5 @@ async fn what_cannot_be_used_is_refused_at_once() {
     );
     let mut mixed = pki.identity("a");
     mixed.key_pem = pki.identity("b").key_pem;
-    assert!(refused(&["10.0.0.1:1"], &mixed.into()).contains("belong together"));
+    assert!(refused(&["10.0.0.1:1"], &mixed.into()).contains("the key matches"));
 }

@@ -59,7 +59,7 @@ impl EncodedPublish {
         dup: bool,
     ) -> Result<EncodedPublish, EncodeError> {
         if publish.topic.is_empty() {
-            return Err(EncodeError::Contradiction("an alias that was not resolved"));
+            return Err(EncodeError::Contradiction("an unresolved topic alias"));
         }
         if dup && qos == QoS::AtMostOnce {
             return Err(EncodeError::Contradiction("DUP with QoS 0"));
@@ -119,7 +119,7 @@ impl EncodedPublish {
         assert_eq!(
             packet_id.is_some(),
             self.packet_id_offset.is_some(),
-            "a packet identifier goes with QoS 1 and 2"
+            "a packet identifier must be given exactly for QoS 1 and 2"
         );
         let start = out.len();
         out.put_slice(&self.head);
@@ -145,7 +145,7 @@ impl EncodedPublish {
         assert_eq!(
             packet_id.is_some(),
             self.packet_id_offset.is_some(),
-            "a packet identifier goes with QoS 1 and 2"
+            "a packet identifier must be given exactly for QoS 1 and 2"
         );
         self.encode_head(packet_id, recipient, out)?;
         out.put_slice(&self.payload);

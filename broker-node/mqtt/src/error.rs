@@ -34,19 +34,19 @@ pub enum Fault {
     #[error("reserved packet type")]
     PacketType,
     /// Invalid reserved flags in the fixed header ([MQTT-2.1.3-1]).
-    #[error("reserved flags of the fixed header")]
+    #[error("invalid flags in the fixed header")]
     FixedHeaderFlags,
     /// A Variable Byte Integer of more than four bytes, or longer than needed ([MQTT-1.5.5-1]).
     #[error("a variable byte integer that is too long")]
     VariableByteInteger,
     /// The packet exceeds the receiver's maximum packet size ([MQTT-3.2.2-15], [MQTT-3.1.2-24]).
-    #[error("the packet is larger than the maximum")]
+    #[error("the packet exceeds the maximum packet size")]
     PacketTooLarge,
     /// A field extends past the end of the packet (1.2, Malformed Packet).
-    #[error("a field reaches beyond the end of the packet")]
+    #[error("a field extends past the end of the packet")]
     Truncated,
     /// Extra bytes follow the last field (1.2, Malformed Packet).
-    #[error("bytes after the last field")]
+    #[error("extra bytes after the last field")]
     TrailingBytes,
     /// A string that is not well-formed UTF-8 ([MQTT-1.5.4-1]).
     #[error("a string that is not UTF-8")]
@@ -85,16 +85,16 @@ pub enum Fault {
     #[error("the reserved connect flag is set")]
     ConnectFlags,
     /// Will QoS or Will Retain without a will, or Will QoS 3 ([MQTT-3.1.2-11], [MQTT-3.1.2-12], [MQTT-3.1.2-13]).
-    #[error("will flags that contradict each other")]
+    #[error("invalid will flags")]
     WillFlags,
     /// Password without User Name before MQTT 5.0 (MQTT 3.1.1 [MQTT-3.1.2-22]).
     #[error("a password without a user name")]
     PasswordWithoutUserName,
     /// A reserved bit of the Connect Acknowledge Flags is set ([MQTT-3.2.2-1]).
-    #[error("reserved connect acknowledge flags")]
+    #[error("a reserved CONNACK flag is set")]
     ConnAckFlags,
     /// Session Present is set in a CONNACK that rejects the connection ([MQTT-3.2.2-6]).
-    #[error("session present in a refusal")]
+    #[error("Session Present in a CONNACK that rejects the connection")]
     SessionPresent,
     /// A reason code that is unknown or not allowed in this packet (2.4).
     #[error("a reason code that this packet may not carry")]
@@ -126,16 +126,16 @@ pub enum Fault {
     #[error("a malformed shared subscription")]
     Share,
     /// A reserved bit of the Subscription Options is set ([MQTT-3.8.3-5]).
-    #[error("reserved subscription options")]
+    #[error("a reserved subscription option bit is set")]
     SubscriptionOptions,
     /// Retain Handling 3 (3.8.3.1).
-    #[error("retain handling 3")]
+    #[error("invalid Retain Handling value 3")]
     RetainHandling,
     /// No Local on a shared subscription ([MQTT-3.8.3-4]).
-    #[error("no local on a shared subscription")]
+    #[error("No Local on a shared subscription")]
     NoLocalShared,
     /// An empty list of topic filters or reason codes ([MQTT-3.8.3-2], [MQTT-3.10.3-2]).
-    #[error("a payload without an entry")]
+    #[error("an empty list of topic filters or reason codes")]
     Empty,
 }
 
@@ -170,7 +170,7 @@ pub enum EncodeError {
     #[error("a field longer than 65,535 bytes")]
     FieldTooLong,
     /// More than 268,435,455 bytes after the fixed header (2.1.4).
-    #[error("the packet is longer than the remaining length can count")]
+    #[error("the packet exceeds the maximum Remaining Length")]
     PacketTooLarge,
     /// The packet, or this form of it, does not exist in the requested protocol version.
     #[error("{0} does not exist in this protocol version")]

@@ -44,19 +44,19 @@ impl Topic {
         self.0.first() == Some(&b'$')
     }
 
-    /// Whether it is under `$SYS/`, where only the server publishes (MQTT 4.7.2).
+    /// Returns whether the topic is under `$SYS/`, where only the server publishes (MQTT 4.7.2).
     pub fn is_system(&self) -> bool {
         self.0.starts_with(b"$SYS/")
     }
 
-    /// Returns ID if the topic is `$SYS/broker/connection/ID/state`, where a mosquitto bridge with that client
-    /// identifier reports whether it is connected.
+    /// Returns `ID` if the topic is `$SYS/broker/connection/ID/state`, where a mosquitto bridge with that
+    /// client identifier reports whether it is connected.
     pub fn bridge_id(&self) -> Option<&[u8]> {
         self.0.strip_prefix(b"$SYS/broker/connection/")?.strip_suffix(b"/state")
     }
 
-    /// Whether the client with this identifier must not publish to the topic: it is under `$SYS/`, and is not
-    /// that client's own [bridge state](Topic::bridge_id).
+    /// Returns whether this client is forbidden to publish to the topic, because it is under `$SYS/` and is
+    /// not the client's own [bridge state](Topic::bridge_id).
     #[inline]
     pub fn is_reserved_for(&self, client_id: &[u8]) -> bool {
         self.is_system() && self.bridge_id() != Some(client_id)

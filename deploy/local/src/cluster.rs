@@ -119,8 +119,8 @@ impl Cluster {
     /// Writes the first administrator's bundle, with all replicas as endpoints.
     fn write_bundle(&self) -> Result<()> {
         let path = self.options.data.join(BUNDLE);
-        // A backup has no administrator's key, so a restored cluster has only a bundle that the operator
-        // kept.
+        // A backup contains no administrator key, so a restored cluster has a bundle only if the operator
+        // kept one.
         let sources = [self.replica_folder(0).join(BUNDLE), path.clone()];
         let Some(first) = sources.iter().find(|source| source.exists()) else { return Ok(()) };
         let text = std::fs::read_to_string(first).with_context(|| format!("reading {}", first.display()))?;
@@ -172,7 +172,7 @@ impl Cluster {
             config.join =
                 Some(revoq_control::Join { token: self.token(NodeKind::Replica).await?, endpoints });
         }
-        // Boxed, here and below: the futures are large.
+        // Boxed here and below, because the futures are large.
         let replica =
             Box::pin(Replica::start(config)).await.with_context(|| format!("starting replica {}", n + 1))?;
         self.keep_replica(n, replica);
@@ -280,7 +280,7 @@ impl Cluster {
     /// The path of the first administrator's bundle, which lists all replicas.
     pub fn bundle_path(&self) -> Result<PathBuf> {
         let path = self.options.data.join(BUNDLE);
-        ensure!(path.is_file(), "{} is not there: it is written at the first start", path.display());
+        ensure!(path.is_file(), "{} does not exist: it is created at the first start", path.display());
         Ok(path)
     }
 
@@ -292,7 +292,7 @@ impl Cluster {
             match Box::pin(replica.create_join_token(kind, Some(1), TOKEN_TTL)).await {
                 Ok(token) => return Ok(token),
                 Err(error) if started.elapsed() > LED_WITHIN => {
-                    return Err(error).context("making a join token");
+                    return Err(error).context("creating a join token");
                 }
                 Err(_) => tokio::time::sleep(LOOK_EVERY).await,
             }

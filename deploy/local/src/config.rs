@@ -63,8 +63,8 @@ impl ConfigFiles {
             let is_free = address.port() == 0 || taken.insert((address, is_udp));
             ensure!(
                 is_free,
-                "two listeners would have the address {address}: where several nodes read one file, give port 0 in it, which draws \
-                 one for each, or leave the address out, or start a single node of that kind"
+                "two listeners would use the address {address}: if several nodes share a configuration \
+                 file, use port 0 for ephemeral ports, omit the address, or start only one such node"
             );
             Ok(())
         };
@@ -72,7 +72,7 @@ impl ConfigFiles {
             let config = self.replica(*addresses)?;
             ensure!(
                 config.advertise.is_none() || layout.replicas.len() == 1,
-                "advertise is the address of one replica, and {} are to start: leave it out",
+                "advertise applies to a single replica, but {} replicas are configured: remove it",
                 layout.replicas.len()
             );
             let all = [Some(config.listen), config.http_listen, config.web_listen];
@@ -91,7 +91,7 @@ impl ConfigFiles {
 }
 
 fn leaves_out(key: &str, is_left_out: bool, file: &Path) -> Result<()> {
-    ensure!(is_left_out, "{}: {key}: revoq-local decides this itself; remove the line", file.display());
+    ensure!(is_left_out, "{}: {key}: revoq-local sets this itself; remove the line", file.display());
     Ok(())
 }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn files_may_say_all_that_nodes_do_not_differ_in() -> Result<()> {
+    fn files_may_set_only_options_that_all_nodes_can_share() -> Result<()> {
         check(3, 2, "limits.connections = 9", "connections_max = 9\nws_listen = '127.0.0.1:0'")?;
         check(
             1,
@@ -123,17 +123,17 @@ mod tests {
             "tls_listen = '[::]:8883'\nquic_listen = '[::]:8883'\nhttp_listen = 'off'",
         )?;
         for (replicas, brokers, control, broker, expected) in [
-            (1, 1, "", "name = 'a'", "broker.toml: name: revoq-local decides this itself"),
+            (1, 1, "", "name = 'a'", "broker.toml: name: revoq-local sets this itself"),
             (1, 1, "", "control_plane = 'a:1'", "broker.toml: control_plane: "),
             (1, 1, "", "worker_threads = 2", "broker.toml: worker_threads: "),
             (1, 1, "data = '/d'", "", "control.toml: data: "),
             (1, 1, "join.endpoints = 'a:1'", "", "control.toml: join: "),
             (1, 1, "replicas = 'a=h:1'", "", "control.toml: replicas: "),
             (1, 1, "", "listen = 'x'", "unknown key listen"),
-            (1, 2, "", "ws_listen = '127.0.0.1:8083'", "the address 127.0.0.1:8083: where several"),
-            (1, 2, "", "mesh_listen = '[::]:7490'", "the address [::]:7490: where several"),
-            (3, 1, "listen = '127.0.0.1:9440'", "", "the address 127.0.0.1:9440: where several"),
-            (3, 1, "advertise = 'host:9440'", "", "advertise is the address of one replica"),
+            (1, 2, "", "ws_listen = '127.0.0.1:8083'", "the address 127.0.0.1:8083: if several"),
+            (1, 2, "", "mesh_listen = '[::]:7490'", "the address [::]:7490: if several"),
+            (3, 1, "listen = '127.0.0.1:9440'", "", "the address 127.0.0.1:9440: if several"),
+            (3, 1, "advertise = 'host:9440'", "", "advertise applies to a single replica"),
             (1, 1, "http_listen = '127.0.0.1:8883'", "", "the address 127.0.0.1:8883"),
         ] {
             let refused = check(replicas, brokers, control, broker).expect_err(expected).to_string();

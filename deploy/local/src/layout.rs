@@ -72,7 +72,7 @@ impl Layout {
         let kept = match std::fs::read_to_string(&file) {
             Ok(text) => Some(
                 toml::from_str::<Layout>(&text)
-                    .with_context(|| format!("{}: not a layout; remove the folder", file.display()))?,
+                    .with_context(|| format!("{}: invalid file; remove the data directory", file.display()))?,
             ),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(error).with_context(|| format!("reading {}", file.display())),
@@ -81,7 +81,7 @@ impl Layout {
         let kept = layout.replicas.len();
         ensure!(
             kept == 0 || kept == replicas,
-            "{}: the cluster there has {kept} replicas, not {replicas}: say --replicas {kept}, or choose another --data",
+            "{}: the existing cluster has {kept} replicas, not {replicas}: pass --replicas {kept}, or use another --data",
             file.display(),
         );
         let mut draw = Draw::new(ports);
@@ -155,7 +155,7 @@ impl Draw {
                 return Ok(address);
             }
         }
-        bail!("no port of {}..{} is free on loopback", FREE.start, FREE.end)
+        bail!("no loopback port in {}..{} is free", FREE.start, FREE.end)
     }
 }
 
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_layout_is_found_again_and_grows_brokers_only() -> Result<()> {
+    fn a_stored_layout_is_reused_and_only_brokers_can_be_added() -> Result<()> {
         let folder = tempfile::tempdir()?;
         let first = Layout::load_or_draw(folder.path(), Ports::Free, 3, 2, false)?;
         let again = Layout::load_or_draw(folder.path(), Ports::Free, 3, 2, false)?;
@@ -189,13 +189,13 @@ mod tests {
         assert_eq!(grown.brokers[0].tls, first.brokers[0].tls);
         assert!(grown.brokers.iter().all(|broker| broker.tcp.is_some()));
         let refused = Layout::load_or_draw(folder.path(), Ports::Free, 5, 2, false);
-        let message = refused.expect_err("another number of replicas").to_string();
+        let message = refused.expect_err("a different number of replicas").to_string();
         assert!(message.contains("--replicas 3"), "{message}");
         Ok(())
     }
 
     #[test]
-    fn drawn_addresses_are_distinct() -> Result<()> {
+    fn allocated_addresses_are_distinct() -> Result<()> {
         let folder = tempfile::tempdir()?;
         let layout = Layout::load_or_draw(folder.path(), Ports::Free, 3, 3, true)?;
         let mut all: Vec<SocketAddr> =

@@ -105,7 +105,7 @@ async fn serve(
         tracing::error!("replica {} has stopped", n + 1);
         cluster.stop_replica(n).await;
         if !cluster.has_replicas() {
-            return Err(fault).context("no replica is left");
+            return Err(fault).context("all replicas have stopped");
         }
     }
 }

@@ -10,14 +10,14 @@ use revoq_proto::secret::Secret;
 
 const FILE: &str = "secret";
 
-/// Reads the secret in the directory `data`. If there is none, generates one, unless it is needed to open a
-/// backup.
+/// Reads the secret in the directory `data`. If there is none, generates one, unless a backup is being
+/// restored.
 pub(crate) fn load(data: &Path, is_restoring: bool) -> Result<Secret> {
     let path = data.join(FILE);
     if !path.exists() {
         ensure!(
             !is_restoring,
-            "{} does not exist: copy the file `{FILE}` of the cluster that was backed up to this path",
+            "{} does not exist: copy the original cluster's `{FILE}` file to this path",
             path.display()
         );
         generate(&path).with_context(|| format!("writing {}", path.display()))?;

@@ -1,4 +1,4 @@
-//! One preferred replica, and the next one when it does not answer.
+//! Failover from a preferred replica to the next one.
 use std::error::Error as _;
 use std::future::Future;
 use std::sync::Arc;
@@ -12,14 +12,15 @@ use tonic::{Code, ConnectError, Status};
 use super::{Options, Tls, endpoint};
 use crate::Error;
 
-/// Between two rounds over all replicas: an election takes a few of these.
+/// The initial pause between rounds over all replicas. An election lasts a few such pauses.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(50);
 const ROUND_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Lazy channels to the replicas of one cluster, cheap to clone. Clones share which replica is preferred.
+/// Lazily connected channels to the replicas of one cluster. Clones are cheap and share the preferred
+/// replica.
 ///
-/// Unary calls go through [`ControlChannel::call`]. For a stream take [`ControlChannel::current`], and when it
-/// breaks tell [`ControlChannel::failed`] before you take the next.
+/// Make unary calls with [`ControlChannel::call`]. For a stream, use [`ControlChannel::current`]; if the
+/// stream breaks, call [`ControlChannel::failed`] before reconnecting.
 #[derive(Clone)]
 pub struct ControlChannel {
     replicas: Arc<[Replica]>,
@@ -32,32 +33,32 @@ struct Replica {
     channel: Channel,
 }
 
-/// How hard [`ControlChannel::call`] tries.
+/// The retry policy of [`ControlChannel::call`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Persistence {
-    /// The request may run twice without harm: it is sent again also when it is unknown whether it ran.
+    /// Whether the request is idempotent, so that it can be retried even if its outcome is unknown.
     pub repeatable: bool,
-    /// Rounds over all replicas start until this has passed. Zero: one round.
+    /// How long to keep starting new rounds over all replicas. Zero means a single round.
     pub patience: Duration,
-    /// For one replica's answer; then `DEADLINE_EXCEEDED`, or the next replica where the request is repeatable.
-    /// Zero: without limit.
+    /// How long to wait for one replica's response, or zero for no limit. On timeout, a repeatable request
+    /// moves to the next replica, and any other fails with `DEADLINE_EXCEEDED`.
     pub answer_timeout: Duration,
 }
 
 impl Persistence {
-    /// For reads: repeated at will, one round.
+    /// The policy for reads: one round, failing over on any transient error.
     pub const READ: Persistence =
         Persistence { repeatable: true, patience: Duration::ZERO, answer_timeout: Duration::ZERO };
-    /// For changes: the next replica only when this one surely did nothing; one round.
+    /// The policy for changes: one round, failing over only if the request certainly had no effect.
     pub const CHANGE: Persistence = Persistence { repeatable: false, ..Persistence::READ };
 
-    /// The same with rounds until `patience` has passed.
+    /// Keeps starting new rounds until `patience` has elapsed.
     #[must_use]
     pub fn with_patience(self, patience: Duration) -> Persistence {
         Persistence { patience, ..self }
     }
 
-    /// The same with a time limit for each replica's answer.
+    /// Limits the wait for each replica's response.
     #[must_use]
     pub fn with_answer_timeout(self, answer_timeout: Duration) -> Persistence {
         Persistence { answer_timeout, ..self }
@@ -72,19 +73,19 @@ impl Persistence {
             return answer.await;
         }
         timeout(self.answer_timeout, answer).await.unwrap_or_else(|_| {
-            Err(Status::deadline_exceeded(format!("no answer within {:?}", self.answer_timeout)))
+            Err(Status::deadline_exceeded(format!("no response within {:?}", self.answer_timeout)))
         })
     }
 }
 
-/// Did this request surely have no effect? True when no connection was made, and when a replica itself says
-/// that it is unavailable.
+/// Returns whether the request certainly had no effect: either no connection was established, or the replica
+/// itself responded with `UNAVAILABLE`.
 #[must_use]
 pub fn is_unsent(status: &Status) -> bool {
     status.code() == Code::Unavailable && (status.source().is_none() || has_connect_error(status))
 }
 
-/// A status with a source was made on this side, out of a broken connection.
+/// A status that has a source was created locally, from a broken connection.
 fn is_transient(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) || status.source().is_some()
 }
@@ -101,10 +102,10 @@ fn has_connect_error(status: &Status) -> bool {
 }
 
 impl ControlChannel {
-    /// Connects to nothing yet. Must be called within a tokio runtime.
+    /// Creates the channels without connecting. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::NoEndpoint`], and those of [`endpoint`].
+    /// [`Error::NoEndpoint`], and the errors of [`endpoint`].
     pub fn new<A: AsRef<str>>(addresses: &[A], tls: &Tls, options: Options) -> Result<ControlChannel, Error> {
         let replicas = addresses
             .iter()
@@ -120,8 +121,10 @@ impl ControlChannel {
         Ok(ControlChannel { replicas, preferred: Arc::default() })
     }
 
-    /// Tries the replicas in an order of the client's own: any number, such as a node's. Clients with successive
-    /// numbers spread over the replicas, and those that lose one spread over all others, not over the next one alone.
+    /// Reorders the replicas according to `seed`, such as a node ID.
+    ///
+    /// Clients with consecutive seeds spread evenly over the replicas. When a replica fails, its clients
+    /// spread over all the others instead of moving to the same one.
     #[must_use]
     pub fn in_order_of(self, seed: u64) -> ControlChannel {
         let order = permutation(self.replicas.len(), seed);
@@ -129,31 +132,31 @@ impl ControlChannel {
         ControlChannel { replicas, preferred: Arc::default() }
     }
 
-    /// The addresses, in the order in which they are tried.
+    /// Returns the addresses in the order in which they are tried.
     pub fn addresses(&self) -> impl Iterator<Item = &str> {
         self.replicas.iter().map(|r| r.address.as_str())
     }
 
-    /// The preferred replica: its address and channel.
+    /// Returns the address and channel of the preferred replica.
     #[must_use]
     pub fn current(&self) -> (&str, Channel) {
         let replica = &self.replicas[self.preferred.load(Ordering::Relaxed)];
         (&replica.address, replica.channel.clone())
     }
 
-    /// The next replica becomes the preferred one, unless another caller has moved on already.
+    /// Makes the replica after `address` the preferred one, unless another caller has already failed over.
     pub fn failed(&self, address: &str) {
         let Some(index) = self.replicas.iter().position(|r| r.address == address) else { return };
         let next = (index + 1) % self.replicas.len();
-        // Losing the exchange means that somebody else moved on: just as well.
+        // If the exchange fails, another caller has already failed over.
         let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Makes a call at the preferred replica, and at the next ones while they do not answer.
+    /// Calls the preferred replica, and fails over to the others as `persistence` allows.
     ///
     /// # Errors
-    /// The status of the replica that answered; `UNAVAILABLE` naming each address when none did; `UNKNOWN` when the
-    /// connection broke after a request had left that is not sent again.
+    /// The error that a replica responded with; `UNAVAILABLE`, listing each address, if none responded; or
+    /// `UNKNOWN` if the connection broke after a non-repeatable request was sent.
     pub async fn call<T, F, R>(&self, persistence: Persistence, mut request: F) -> Result<T, Status>
     where
         F: FnMut(Channel) -> R,
@@ -186,15 +189,15 @@ impl ControlChannel {
     }
 }
 
-/// The connection broke under the request. The code that the transport gives says how and not what it means: a peer
-/// that stopped answering is `UNAVAILABLE` there, which a replica says when it has done nothing.
+/// Builds the status for a connection that broke during a request. The transport's own code would mislead: it
+/// reports an unresponsive peer as `UNAVAILABLE`, which from a replica means that nothing was changed.
 fn unknown(address: &str, status: &Status) -> Status {
     let reason = reason(status);
     Status::unknown(format!("{address}: {reason}; the change may have happened: read before you try again"))
 }
 
-/// One status for all, with each replica's own words. Whatever they failed with, nothing was changed: a request
-/// that may have changed something is not sent again, and its status is returned as it is.
+/// Combines the failures of all replicas into one status. Nothing was changed, because a request that may
+/// have had an effect is not retried and its status is returned directly.
 fn unanswered(failures: &[(&str, Status)]) -> Status {
     let each: Vec<String> =
         failures.iter().map(|(address, status)| format!("{address}: {}", reason(status))).collect();
@@ -202,7 +205,7 @@ fn unanswered(failures: &[(&str, Status)]) -> Status {
     Status::unavailable(if failures.len() == 1 { each } else { format!("no replica answered: {each}") })
 }
 
-/// The innermost cause: "Connection refused" says more than "transport error".
+/// Returns the root cause, since "Connection refused" is more useful than "transport error".
 fn reason(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = status.source();
@@ -213,8 +216,8 @@ fn reason(status: &Status) -> String {
     text
 }
 
-/// The permutation of `0..count` with this number (modulo `count!`) in the factorial number system: over any `count!`
-/// successive numbers, each comes once.
+/// Returns the permutation of `0..count` with index `number` (modulo `count!`) in the factorial number
+/// system. Any `count!` consecutive numbers yield each permutation once.
 fn permutation(count: usize, number: u64) -> Vec<usize> {
     let mut left: Vec<usize> = (0..count).collect();
     let mut number = number;

@@ -1,4 +1,4 @@
-//! Whom a client is, and whom it trusts.
+//! A client's TLS identity and trust anchor.
 use std::fmt;
 use std::time::Duration;
 
@@ -6,45 +6,45 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity as TlsIdentity};
 
 use crate::{Error, SERVER_NAME, pem};
 
-/// A certificate of the cluster authority with its key, all PEM.
+/// A certificate issued by the cluster authority, with its private key. All fields are PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Leaf first.
+    /// The certificate chain, leaf first.
     pub certificates_pem: String,
-    /// PKCS#8.
+    /// The private key in PKCS#8.
     pub key_pem: String,
-    /// The cluster authority, against which the other side is checked.
+    /// The cluster authority's certificate, which is used to verify the server.
     pub authority_pem: String,
 }
 
 impl fmt::Debug for Identity {
-    // The key stays out of logs.
+    // Keep the key out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Identity(..)")
     }
 }
 
-/// How a channel is secured: always with the cluster authority's certificate, mostly with one's own.
+/// The TLS configuration of a channel. The server is always verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tls {
-    /// As a node or an administrator.
+    /// Mutual TLS, as a node or an administrator.
     Mutual(Identity),
-    /// Without a client certificate: joining, and reading root certificates.
+    /// No client certificate, for joining and for fetching root certificates.
     Anonymous {
-        /// The cluster authority, PEM.
+        /// The cluster authority's certificate in PEM.
         authority_pem: String,
     },
-    /// Without a client certificate, to a replica with which a [secret](crate::secret) is shared.
+    /// No client certificate. The replica is verified with a [shared secret](crate::secret).
     Shared {
-        /// With the key that follows from the secret, PEM.
+        /// A PEM certificate for the key that is derived from the secret.
         certificate_pem: String,
-        /// The name under which it serves those who share the secret.
+        /// The server name that selects this certificate on the replica.
         name: &'static str,
     },
 }
 
 impl Tls {
-    /// Anonymous, trusting the authority of a join token.
+    /// Creates an anonymous configuration that trusts the authority from a join token.
     #[must_use]
     pub fn anonymous(authority_der: &[u8]) -> Tls {
         Tls::Anonymous { authority_pem: pem::encode(pem::CERTIFICATE, authority_der) }
@@ -56,7 +56,8 @@ impl Tls {
             Tls::Anonymous { authority_pem } => (authority_pem, None, SERVER_NAME),
             Tls::Shared { certificate_pem, name } => (certificate_pem, None, *name),
         };
-        // Written anew: tonic skips what it cannot parse, and would then fail every handshake without saying why.
+        // Re-encode the PEM: tonic skips blocks that it cannot parse, and every handshake would then fail
+        // without explanation.
         let certificates =
             |what, text| Ok(pem::encode_certificates(&pem::decode_all(what, pem::CERTIFICATE, text)?));
         let mut config = ClientTlsConfig::new()

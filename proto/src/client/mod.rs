@@ -1,4 +1,4 @@
-//! Channels to the control plane: mutual TLS, one preferred replica, the others in reserve.
+//! Channels to the control plane, with mutual TLS and failover between replicas.
 mod failover;
 mod identity;
 
@@ -11,18 +11,18 @@ pub use identity::{Identity, Tls};
 
 use crate::Error;
 
-/// HTTP/2 flow-control windows: a snapshot must not wait for a window update each 64 KiB.
+/// HTTP/2 flow-control windows, large enough that a snapshot does not wait for a window update every 64 KiB.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
-/// Times of a connection. The defaults find a dead replica within the lease (5 s).
+/// Connection timeouts. The defaults detect a dead replica within the lease (5 s).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// TCP connect and TLS handshake together.
+    /// The timeout for the TCP connection and the TLS handshake together.
     pub connect_timeout: Duration,
-    /// An idle connection is probed after this long ...
+    /// How long a connection may be idle before it is pinged.
     pub keep_alive_interval: Duration,
-    /// ... and is dead when the answer takes longer than this.
+    /// How long to wait for the response to a ping before closing the connection.
     pub keep_alive_timeout: Duration,
 }
 
@@ -36,8 +36,8 @@ impl Default for Options {
     }
 }
 
-/// An endpoint for one replica: TLS with [`crate::SERVER_NAME`], `TCP_NODELAY`, keep-alive, windows.
-/// `connect_lazy` on it wants a tokio runtime.
+/// Configures an endpoint for one replica: TLS with [`crate::SERVER_NAME`], `TCP_NODELAY`, keep-alive and
+/// flow-control windows. Calling `connect_lazy` on it requires a tokio runtime.
 ///
 /// # Errors
 /// [`Error::Address`], [`Error::Pem`] or [`Error::Tls`].
@@ -58,10 +58,10 @@ pub fn endpoint(address: &str, tls: &Tls, options: Options) -> Result<Endpoint, 
         .map_err(Error::Tls)
 }
 
-/// Is it `host:port`, with an IPv6 address in brackets?
+/// Checks that `address` is `host:port`. An IPv6 address must be in brackets.
 ///
 /// # Errors
-/// [`Error::Address`] with the value.
+/// [`Error::Address`] if it is not.
 pub fn check_address(address: &str) -> Result<(), Error> {
     let wrong = || Error::Address { value: address.to_owned() };
     let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;

@@ -1,23 +1,23 @@
-//! What is wrong with a message.
+//! The error for an invalid protobuf message.
 use revoq_credentials::NameError;
 
-/// A field whose value the domain does not take.
+/// A protobuf field whose value is not valid for its domain type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} `{value}` is not valid: {remedy}")]
 pub struct ConvertError {
-    /// As in the `.proto` file, with dots into messages.
+    /// The field name from the `.proto` file. Nested fields are separated by dots.
     pub field: &'static str,
-    /// What was sent, shortened.
+    /// The received value, possibly truncated.
     pub value: String,
-    /// What is expected.
+    /// A description of the expected value.
     pub remedy: String,
 }
 
 impl ConvertError {
-    /// Longest value that is repeated in a message, in characters.
+    /// The maximum number of characters of a value that an error quotes.
     const VALUE_MAX: usize = 64;
 
-    /// Shortens the value.
+    /// Creates an error, truncating a long value.
     pub fn new(field: &'static str, value: impl AsRef<str>, remedy: impl Into<String>) -> ConvertError {
         let value = value.as_ref();
         let mut shortened: String = value.chars().take(Self::VALUE_MAX).collect();
@@ -27,16 +27,16 @@ impl ConvertError {
         ConvertError { field, value: shortened, remedy: remedy.into() }
     }
 
-    /// A message field that must be there and is not.
+    /// Creates the error for a missing required field.
     #[must_use]
     pub fn missing(field: &'static str) -> ConvertError {
-        ConvertError::new(field, "", "it must be present")
+        ConvertError::new(field, "", "this field is required")
     }
 
-    /// The rule of a name, under the name of the wire's field.
+    /// Converts a [`NameError`], replacing its field name with the protobuf one.
     #[must_use]
     pub fn name(field: &'static str, error: NameError) -> ConvertError {
-        // The value is shortened already.
+        // The value is already truncated.
         ConvertError { field, value: error.value, remedy: error.rule.to_owned() }
     }
 }

@@ -1,4 +1,4 @@
-//! Events and their changes.
+//! Conversions of events and their changes.
 use prost::Message as _;
 use revoq_credentials::{
     Attachment, AuthorityView, Change, Denial, Drained, Event, Millis, NodeId, Peer, PolicyName, Rebalance,
@@ -10,7 +10,7 @@ use super::{ConvertError, policies};
 use crate::v1;
 use crate::v1::change::Change as Wire;
 
-/// An event for a broker. `open` unseals ticket keys; where it gives none, the change is left out.
+/// Converts an event for a broker. `open` unseals ticket keys; if it returns `None`, that change is omitted.
 pub fn event_for_broker(
     event: &Event,
     open: &mut dyn FnMut(&SealedTicketKeys) -> Option<v1::TicketKeys>,
@@ -24,13 +24,13 @@ pub fn event_for_broker(
     }
 }
 
-/// An event for an administrator: without ticket keys.
+/// Converts an event for an administrator, omitting ticket keys.
 #[must_use]
 pub fn event_for_administrator(event: &Event) -> v1::Event {
     event_for_broker(event, &mut |_| None)
 }
 
-/// One change, as [`event_for_broker`] does it; snapshots consist of such.
+/// Converts one change as [`event_for_broker`] does. A snapshot is a list of such changes.
 pub fn change_for_broker(
     change: &Change,
     open: &mut dyn FnMut(&SealedTicketKeys) -> Option<v1::TicketKeys>,
@@ -189,7 +189,8 @@ impl TryFrom<v1::change::Denied> for Denial {
             return Err(ConvertError::new("denied.state", state.to_string(), remedy));
         }
         let reason = revocation_reason("denied.reason", wire.reason)?;
-        // A reason outlives the deletion of what was revoked; unspecified says nothing about a deletion.
+        // A revoked credential keeps its reason after deletion. For a deleted one, `Unspecified` means no
+        // reason.
         let given =
             state == State::Revoked || (state == State::Deleted && reason != RevocationReason::Unspecified);
         Ok(Denial {

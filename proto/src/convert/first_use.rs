@@ -1,4 +1,4 @@
-//! Rules of external authorities for certificates that are not registered.
+//! Conversions of first-use rules, which register an external authority's certificates.
 use std::collections::BTreeMap;
 
 use revoq_credentials::{FirstUse, LabelKey, Template};

@@ -1,11 +1,13 @@
-//! Domain to wire and back.
+//! Conversions between domain types and protobuf messages.
 //!
-//! Domain to wire is `From` and cannot fail. Wire to domain is strict (`TryFrom`, and the functions of [`values`]):
-//! what is unknown, empty or out of range is refused with the field, the value and what to do.
+//! Converting to protobuf uses `From` and cannot fail. Converting from protobuf (`TryFrom`, and the functions
+//! in [`values`]) is strict: an unknown, empty or out-of-range value is rejected with the field, the value
+//! and a remedy.
 //!
-//! Ticket keys are the exception. The domain carries them sealed, the wire in the clear to brokers and not at all
-//! to administrators: [`event_for_broker`] takes a function that opens them, [`event_for_administrator`] leaves
-//! them out. Going back, a broker's [`Change::TicketKeys`](revoq_credentials::Change::TicketKeys) holds the encoded
+//! Ticket keys are a special case. Domain types hold them sealed, brokers receive them unsealed, and
+//! administrators never receive them: [`event_for_broker`] takes a function that unseals them, and
+//! [`event_for_administrator`] omits them. On a broker,
+//! [`Change::TicketKeys`](revoq_credentials::Change::TicketKeys) holds the encoded
 //! [`v1::TicketKeys`](crate::v1::TicketKeys).
 mod error;
 mod event;

@@ -1,4 +1,4 @@
-//! Policies, and whom they are for.
+//! Conversions of policies, their attachments, and topic maps.
 use revoq_credentials::{Attachment, Policy, TenantName, TopicMap};
 
 use super::ConvertError;
@@ -6,16 +6,16 @@ use super::values::parse;
 use crate::v1;
 use v1::policy_clients::{All, Clients, WithLabel};
 
-/// A policy of a tenant for the wire.
+/// Converts a tenant's policy to protobuf.
 #[must_use]
 pub fn to_policy(tenant: &TenantName, policy: &Policy) -> v1::Policy {
     v1::Policy { tenant: tenant.to_string(), name: policy.name.to_string(), text: policy.to_string() }
 }
 
-/// A policy, and whose it is.
+/// Parses a policy and its tenant.
 ///
 /// # Errors
-/// With the line that is not a statement.
+/// Fails if a name or statement is invalid. For a statement, the error gives the line number.
 pub fn policy(wire: &v1::Policy) -> Result<(TenantName, Policy), ConvertError> {
     let (tenant, name) = (parse("policy.tenant", &wire.tenant)?, parse("policy.name", &wire.name)?);
     let policy = Policy::parse(name, &wire.text).map_err(|error| {
@@ -24,16 +24,16 @@ pub fn policy(wire: &v1::Policy) -> Result<(TenantName, Policy), ConvertError> {
     Ok((tenant, policy))
 }
 
-/// A topic map of a tenant for the wire.
+/// Converts a tenant's topic map to protobuf.
 #[must_use]
 pub fn to_topic_map(tenant: &TenantName, map: &TopicMap) -> v1::TopicMap {
     v1::TopicMap { tenant: tenant.to_string(), theirs: map.theirs(), ours: map.ours() }
 }
 
-/// A topic map, and whose it is.
+/// Parses a topic map and its tenant.
 ///
 /// # Errors
-/// With the filter that is none.
+/// Fails if a filter or the tenant name is invalid.
 pub fn topic_map(wire: &v1::TopicMap) -> Result<(TenantName, TopicMap), ConvertError> {
     let map = TopicMap::new(&wire.theirs, &wire.ours).map_err(|error| ConvertError::name("map", error))?;
     Ok((parse("map.tenant", &wire.tenant)?, map))

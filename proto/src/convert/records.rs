@@ -1,4 +1,4 @@
-//! Rows: what queries answer with.
+//! Conversions of the stored records that queries return.
 use revoq_credentials::{
     Administrator, AuditEntry, Authority, AuthorityView, Certificate, Device, Millis, MosquittoAlgorithm,
     MosquittoHash, Node, Password, Revision, RevocationReason, Shown, State, Status, Tenant, Token, Verifier,
@@ -85,7 +85,7 @@ impl From<&Certificate> for v1::Certificate {
 }
 
 impl From<&Password> for v1::Password {
-    /// Without the verifier, which is for brokers alone.
+    /// Omits the verifier, which only brokers receive.
     fn from(password: &Password) -> v1::Password {
         let reason = password.status.reason.unwrap_or_default();
         v1::Password {
@@ -155,7 +155,7 @@ impl TryFrom<v1::MosquittoHash> for MosquittoHash {
     fn try_from(wire: v1::MosquittoHash) -> Result<MosquittoHash, ConvertError> {
         let code = u8::try_from(wire.algorithm).ok();
         let algorithm = code.and_then(MosquittoAlgorithm::from_code).ok_or_else(|| {
-            ConvertError::new("mosquitto.algorithm", wire.algorithm.to_string(), "6 and 7 are known")
+            ConvertError::new("mosquitto.algorithm", wire.algorithm.to_string(), "expected 6 or 7")
         })?;
         let hash = array("mosquitto.hash", &wire.hash)?;
         MosquittoHash::new(algorithm, wire.iterations, wire.salt.to_vec(), hash)
@@ -170,7 +170,7 @@ impl TryFrom<v1::Verifier> for Verifier {
         if let Some(mosquitto) = wire.mosquitto {
             return mosquitto.try_into().map(Verifier::Mosquitto);
         }
-        // Errors name lengths and ranges, never the keys.
+        // Errors report lengths and ranges, but never the keys.
         let stored_key = array("verifier.stored_key", &wire.stored_key)?;
         let server_key = array("verifier.server_key", &wire.server_key)?;
         Verifier::new(wire.salt.to_vec(), wire.iterations, stored_key, server_key)
@@ -181,7 +181,7 @@ impl TryFrom<v1::Verifier> for Verifier {
 impl TryFrom<v1::Certificate> for Certificate {
     type Error = ConvertError;
 
-    /// The state before a suspension is not on the wire: active is assumed.
+    /// The message does not carry the state before a suspension, so it is assumed to be active.
     fn try_from(wire: v1::Certificate) -> Result<Certificate, ConvertError> {
         let reason = revocation_reason("certificate.reason", wire.reason)?;
         Ok(Certificate {
@@ -206,12 +206,12 @@ impl TryFrom<v1::Certificate> for Certificate {
     }
 }
 
-/// A status out of what the wire says of it.
+/// Builds a status from the state and reason in a message.
 fn status(state: State, reason: RevocationReason) -> Status {
     let before = (state == State::Suspended).then_some(State::Active);
     let outlives = state == State::Deleted && reason != RevocationReason::Unspecified;
     let reason = (state == State::Revoked || outlives).then_some(reason);
-    Status::from_parts(state, before, reason).expect("each state comes with the parts that it needs")
+    Status::from_parts(state, before, reason).expect("the parts are consistent with the state")
 }
 
 impl From<&Administrator> for v1::Administrator {
@@ -243,7 +243,7 @@ impl TryFrom<v1::Administrator> for Administrator {
 }
 
 impl From<&Node> for v1::NodeStatus {
-    /// What is stored; status, revision, sessions and lease are for the caller to fill in.
+    /// Converts the stored fields. The caller fills in the status, revision, sessions and lease.
     fn from(node: &Node) -> v1::NodeStatus {
         v1::NodeStatus {
             node: node.id.0,

@@ -1,4 +1,4 @@
-//! Rows to the wire and back.
+//! Round trips of records through protobuf.
 use revoq_credentials::{
     Administrator, AuditEntry, Certificate, CertificateId, Device, Fingerprint, Millis, Node, NodeId,
     NodeKind, Revision, RevocationReason, Role, Serial, Shown, State, Status, Verifier,
@@ -67,7 +67,7 @@ fn verifiers_are_checked() {
 }
 
 #[test]
-fn a_broken_certificate_names_its_field() {
+fn certificate_errors_name_the_invalid_field() {
     let good = v1::Certificate::from(&certificate(Status::ACTIVE));
     let broken = |change: fn(&mut v1::Certificate), expected: &str| {
         let mut wire = good.clone();
@@ -124,7 +124,7 @@ fn devices_administrators_audit_entries() {
 }
 
 #[test]
-fn nodes_have_their_address_only_where_they_have_one() {
+fn a_missing_node_address_becomes_an_empty_string() {
     let mut node = Node {
         id: NodeId(3),
         name: "broker-3".parse().expect("valid"),

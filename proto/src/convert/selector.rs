@@ -1,4 +1,4 @@
-//! Selectors.
+//! Conversions of selectors.
 use revoq_credentials::{Issuer, Millis, Selector};
 
 use super::ConvertError;
@@ -9,13 +9,14 @@ use crate::v1::selector::Selector as Wire;
 impl TryFrom<v1::Selector> for Selector {
     type Error = ConvertError;
 
-    /// Without what tells certificates of one issuer's name and serial number apart: for that the rows must be looked at.
+    /// Ignores `issuer_certificate` and `serial_in_hexadecimal`, because resolving them requires the stored
+    /// certificates.
     fn try_from(wire: v1::Selector) -> Result<Selector, ConvertError> {
         let missing = || {
             ConvertError::new(
                 "selector",
                 "",
-                "name a certificate, serial number, password, token, device, label, tenant, authority or time",
+                "select a certificate, serial, password, token, device, label, tenant, authority or time",
             )
         };
         match wire.selector.ok_or_else(missing)? {
@@ -60,7 +61,7 @@ fn serial_number(wire: &v1::SerialNumber) -> Result<Selector, ConvertError> {
         (text, []) => Issuer::Text(text.to_owned()),
         ("", der) => Issuer::Der(der.to_vec()),
         (text, _) => {
-            let remedy = "give issuer_text or issuer_der, not both";
+            let remedy = "set issuer_text or issuer_der, not both";
             return Err(ConvertError::new("selector.serial.issuer_text", text, remedy));
         }
     };
@@ -72,7 +73,7 @@ fn issued_before(wire: &v1::IssuedBefore) -> Result<Selector, ConvertError> {
         return Err(ConvertError::new(
             "selector.issued_before.time_ms",
             "0",
-            "give a time, in ms since the epoch",
+            "expected a time in milliseconds since the Unix epoch",
         ));
     }
     Ok(Selector::IssuedBefore {
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_and_how() {
+    fn errors_name_the_invalid_field() {
         let serial = |issuer_text: &str, issuer_der: &[u8], serial: &[u8]| {
             Wire::Serial(v1::SerialNumber {
                 issuer_text: issuer_text.to_owned(),

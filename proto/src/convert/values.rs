@@ -1,4 +1,5 @@
-//! Single values: enumerations, names, byte strings. Each function takes the field's name for its error.
+//! Conversions of single values: enums, names and byte strings. `field` is the field name to report in
+//! errors.
 use std::str::FromStr;
 
 use bytes::Bytes;
@@ -11,18 +12,18 @@ use revoq_credentials::{
 use super::ConvertError;
 use crate::v1;
 
-/// A name or another text of the domain.
+/// Parses a name or another validated string type.
 ///
 /// # Errors
-/// With the rule of its type.
+/// Returns the rule that the text violates.
 pub fn parse<T: FromStr<Err = NameError>>(field: &'static str, text: &str) -> Result<T, ConvertError> {
     text.parse().map_err(|error| ConvertError::name(field, error))
 }
 
-/// As [`parse`]; an empty text is none.
+/// Like [`parse`], but returns `None` for an empty string.
 ///
 /// # Errors
-/// With the rule of its type.
+/// Returns the rule that the text violates.
 pub fn parse_optional<T: FromStr<Err = NameError>>(
     field: &'static str,
     text: &str,
@@ -30,52 +31,52 @@ pub fn parse_optional<T: FromStr<Err = NameError>>(
     if text.is_empty() { Ok(None) } else { parse(field, text).map(Some) }
 }
 
-/// Exactly `N` bytes.
+/// Converts a slice to an array.
 ///
 /// # Errors
-/// With the length that was sent.
+/// Fails unless there are exactly `N` bytes.
 pub fn array<const N: usize>(field: &'static str, bytes: &[u8]) -> Result<[u8; N], ConvertError> {
     let wrong = |_| ConvertError::new(field, format!("{} bytes", bytes.len()), format!("expected {N} bytes"));
     bytes.try_into().map_err(wrong)
 }
 
-/// SHA-256 of a certificate, 32 bytes.
+/// Parses a SHA-256 fingerprint.
 ///
 /// # Errors
-/// With the length that was sent.
+/// Fails unless there are exactly 32 bytes.
 pub fn fingerprint(field: &'static str, bytes: &[u8]) -> Result<Fingerprint, ConvertError> {
     array(field, bytes).map(Fingerprint)
 }
 
-/// A certificate's id, 32 hexadecimal digits.
+/// Parses a certificate ID.
 ///
 /// # Errors
-/// With the rule.
+/// Fails unless the text is 32 hexadecimal digits.
 pub fn certificate_id(field: &'static str, text: &str) -> Result<CertificateId, ConvertError> {
     parse(field, text)
 }
 
-/// A serial number, 1 to 20 bytes.
+/// Parses a serial number.
 ///
 /// # Errors
-/// With the rule.
+/// Fails unless it is 1 to 20 bytes long.
 pub fn serial(field: &'static str, bytes: &[u8]) -> Result<Serial, ConvertError> {
     Serial::from_bytes(bytes).map_err(|error| ConvertError::name(field, error))
 }
 
-/// A time that may be 0 for never.
+/// Converts a timestamp, mapping 0 to `None`.
 #[must_use]
 pub fn optional_time(ms: u64) -> Option<Millis> {
     (ms != 0).then_some(Millis(ms))
 }
 
-/// Labels of a device: each key once, at most 64.
+/// Parses a device's labels.
 ///
 /// # Errors
-/// With the label at fault.
+/// Fails if a label is invalid, if a key is repeated, or if there are more than 64 labels.
 pub fn labels(field: &'static str, wire: &[v1::Label]) -> Result<Labels, ConvertError> {
     if wire.len() > LABELS_PER_DEVICE_MAX {
-        let remedy = format!("at most {LABELS_PER_DEVICE_MAX} labels a device");
+        let remedy = format!("at most {LABELS_PER_DEVICE_MAX} labels per device");
         return Err(ConvertError::new(field, format!("{} labels", wire.len()), remedy));
     }
     let mut labels = Labels::new();
@@ -88,35 +89,34 @@ pub fn labels(field: &'static str, wire: &[v1::Label]) -> Result<Labels, Convert
     Ok(labels)
 }
 
-/// One label.
+/// Parses one label.
 ///
 /// # Errors
-/// With the rule of the key or the value.
+/// Returns the rule that the key or value violates.
 pub fn label(wire: &v1::Label) -> Result<(LabelKey, LabelValue), ConvertError> {
     Ok((parse("label.key", &wire.key)?, parse("label.value", &wire.value)?))
 }
 
-/// A label for the wire.
+/// Converts a label to protobuf.
 #[must_use]
 pub fn to_label(key: &LabelKey, value: &LabelValue) -> v1::Label {
     v1::Label { key: key.to_string(), value: value.to_string() }
 }
 
-/// Labels for the wire.
+/// Converts labels to protobuf.
 #[must_use]
 pub fn to_labels(labels: &Labels) -> Vec<v1::Label> {
     labels.iter().map(|(key, value)| to_label(key, value)).collect()
 }
 
-/// Bytes for the wire.
 pub(super) fn to_bytes(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-/// What an administrator asks for. A reason goes with revocation only.
+/// Parses a requested transition and its revocation reason.
 ///
 /// # Errors
-/// For an unknown number, or a reason with something else than revocation.
+/// Fails for an unknown enum value, or if a transition other than revoke has a reason.
 pub fn transition(transition: i32, reason: i32) -> Result<Transition, ConvertError> {
     let reason = revocation_reason("reason", reason)?;
     let wanted = v1::Transition::try_from(transition).unwrap_or_default();
@@ -124,7 +124,7 @@ pub fn transition(transition: i32, reason: i32) -> Result<Transition, ConvertErr
         return Err(ConvertError::new(
             "reason",
             reason.to_string(),
-            "a reason goes with revoke only: leave it out",
+            "a reason applies to revoke only: omit it",
         ));
     }
     match wanted {
@@ -139,7 +139,7 @@ pub fn transition(transition: i32, reason: i32) -> Result<Transition, ConvertErr
     }
 }
 
-/// The transition for the wire, with its reason.
+/// Converts a transition and its reason to protobuf.
 #[must_use]
 pub fn to_transition(transition: Transition) -> (v1::Transition, v1::RevocationReason) {
     let none = v1::RevocationReason::Unspecified;
@@ -151,19 +151,19 @@ pub fn to_transition(transition: Transition) -> (v1::Transition, v1::RevocationR
     }
 }
 
-/// An enumeration whose numbers on the wire are the domain's codes. `UNSPECIFIED` is refused, except for a
-/// revocation reason, where it is one.
+/// Defines the conversions for an enum whose protobuf numbers equal its domain codes. `UNSPECIFIED` is
+/// rejected, except as a revocation reason, where it is a valid value.
 macro_rules! enumeration {
     ($function:ident, $Domain:ident, $what:literal) => {
-        #[doc = concat!("A ", $what, ".\n\n# Errors\nFor an unknown number, and for `UNSPECIFIED` where that is no value.")]
+        #[doc = concat!("Parses a ", $what, ".\n\n# Errors\nFails if the number has no domain value.")]
         pub fn $function(field: &'static str, number: i32) -> Result<$Domain, ConvertError> {
             let code = u8::try_from(number).ok().and_then($Domain::from_code);
-            code.ok_or_else(|| ConvertError::new(field, number.to_string(), concat!("this is no ", $what)))
+            code.ok_or_else(|| ConvertError::new(field, number.to_string(), concat!("unknown ", $what)))
         }
 
         impl From<$Domain> for v1::$Domain {
             fn from(domain: $Domain) -> v1::$Domain {
-                v1::$Domain::try_from(i32::from(domain.code())).expect("the wire has the domain's numbers")
+                v1::$Domain::try_from(i32::from(domain.code())).expect("protobuf uses the domain's codes")
             }
         }
     };
@@ -171,7 +171,7 @@ macro_rules! enumeration {
 
 enumeration!(state, State, "state");
 enumeration!(revocation_reason, RevocationReason, "revocation reason");
-enumeration!(node_kind, NodeKind, "kind of node");
+enumeration!(node_kind, NodeKind, "node kind");
 enumeration!(role, Role, "role");
 
 #[cfg(test)]
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_the_wire_are_the_domains() {
+    fn protobuf_enum_numbers_match_the_domain_codes() {
         for value in State::ALL {
             assert_eq!(state("state", v1::State::from(value).into()), Ok(value));
         }
@@ -193,8 +193,8 @@ mod tests {
             assert_eq!(role("role", v1::Role::from(value).into()), Ok(value));
         }
         for number in [0, 6, -1, 260] {
-            let error = state("device.state", number).expect_err("no state");
-            assert_eq!(error.to_string(), format!("device.state `{number}` is not valid: this is no state"));
+            let error = state("device.state", number).expect_err("an unknown state");
+            assert_eq!(error.to_string(), format!("device.state `{number}` is not valid: unknown state"));
         }
         revocation_reason("reason", 7).expect_err("RFC 5280 leaves 7 unused");
     }

@@ -1,16 +1,18 @@
-//! Finds the blocks of PEM in a text, also where mail, a word processor or source code has changed dashes and line ends.
+//! Finds PEM blocks in text, even if email, a word processor or source code has altered the dashes and line
+//! endings.
 
-/// Characters of a label, at most.
+/// The maximum length of a label in characters.
 const LABEL_MAX: usize = 64;
-/// So many characters of base64 in a row are the content of a block; no word or path of a comment is.
+/// A run of this many base64 characters is taken for block content. Words and paths in comments have shorter
+/// runs.
 const RUN: usize = 32;
 
-/// A block as it stands in a text.
+/// An undecoded PEM block.
 pub(super) struct Armored<'a> {
     pub(super) label: String,
-    /// The byte at which it begins.
+    /// The byte offset of the block in the text.
     pub(super) start: usize,
-    /// What stands between its boundaries; `None` where one of them is missing.
+    /// The text between the boundaries, or `None` if one of them is missing.
     pub(super) body: Option<&'a str>,
 }
 
@@ -20,18 +22,19 @@ struct Boundary {
     label: String,
     start: usize,
     end: usize,
-    /// Exactly as RFC 7468 section 2 has it, but for blanks around it.
+    /// Whether the boundary conforms to RFC 7468 section 2, ignoring surrounding whitespace.
     exact: bool,
 }
 
-/// Every block, in order. A boundary that is not exact may stand in a comment: it begins a block only where base64 follows.
+/// Returns all blocks in order. An inexact boundary may be part of a comment, so it starts a block only if
+/// base64 follows.
 pub(super) fn blocks(text: &str) -> Vec<Armored<'_>> {
     let of = |word: &'static str| {
         text.match_indices(word).filter_map(move |(at, _)| Boundary::read(text, at, word))
     };
     let mut boundaries: Vec<Boundary> = of("BEGIN").chain(of("END")).collect();
     boundaries.sort_unstable_by_key(|boundary| boundary.start);
-    // Two boundaries may share their dashes: `-----END a----------BEGIN b-----` where a line end is lost.
+    // Adjacent boundaries overlap if a line break was lost: `-----END a----------BEGIN b-----`.
     let between = |start: usize, end: usize| text.get(start..end).unwrap_or_default();
     let mut boundaries = boundaries.into_iter().peekable();
     let (mut blocks, mut last) = (Vec::new(), 0);
@@ -42,7 +45,8 @@ pub(super) fn blocks(text: &str) -> Vec<Armored<'_>> {
             let body = end.map(|end| between(first.end, end.start));
             blocks.push(Armored { label: first.label, start: first.start, body });
         } else {
-            // What lost its first line must not be passed over: the next block would be taken for it.
+            // Report a block that lost its BEGIN line. If it were skipped, the next block would be mistaken
+            // for it.
             if !first.begins && is_content(between(last, first.start)) {
                 blocks.push(Armored { label: first.label, start: last, body: None });
             }
@@ -52,7 +56,8 @@ pub(super) fn blocks(text: &str) -> Vec<Armored<'_>> {
     blocks
 }
 
-/// The base64 of a body, without what stands between its characters in mail (`> `), in JSON and in source code (`\n`, quotes).
+/// Extracts the base64 from a body, dropping whitespace, email quoting (`> `), and the escapes (`\n`) and
+/// quotes of JSON and source code.
 pub(super) fn base64(body: &str) -> String {
     let mut bare = String::with_capacity(body.len());
     let mut characters = body.chars().peekable();
@@ -67,7 +72,8 @@ pub(super) fn base64(body: &str) -> String {
 }
 
 impl Boundary {
-    /// The one around the word at this place. Some of its dashes may be others or lost, but not all.
+    /// Parses the boundary around `word` at offset `at`. Dashes may be altered or missing, but at least one
+    /// must remain.
     fn read(text: &str, at: usize, word: &str) -> Option<Boundary> {
         let after = &text[at + word.len()..];
         let (label, after) = split_label(after)?;
@@ -90,7 +96,7 @@ impl Boundary {
     }
 }
 
-/// The label with which this begins, its blanks included, and the rest.
+/// Splits `text` into its leading label, including whitespace, and the rest.
 fn split_label(text: &str) -> Option<(&str, &str)> {
     if !text.starts_with(is_blank) {
         return None;
@@ -108,7 +114,8 @@ fn split_label(text: &str) -> Option<(&str, &str)> {
     is_label.then_some((label, rest))
 }
 
-/// Its words with one space between them. RFC 7468 section 7: some programs still write the older label of requests.
+/// Joins the label's words with single spaces, and replaces the legacy CSR label that some tools still write
+/// (RFC 7468 section 7).
 fn canonical(label: &str) -> String {
     let words: Vec<&str> = label.split(is_blank).filter(|word| !word.is_empty()).collect();
     match words.as_slice() {
@@ -117,7 +124,7 @@ fn canonical(label: &str) -> String {
     }
 }
 
-/// Does the content of a block begin here, after what may stand between its characters?
+/// Returns whether `text` starts with block content, after any filler characters.
 fn is_content(text: &str) -> bool {
     let mut body = text.trim_start_matches(is_between);
     while let Some(rest) = ["\\n", "\\r", "\\"].iter().find_map(|escape| body.strip_prefix(escape)) {
@@ -138,13 +145,14 @@ fn is_line_end(character: char) -> bool {
     matches!(character, '\n' | '\r')
 }
 
-/// A space of any kind, or what takes no place.
+/// Matches whitespace other than line breaks, and zero-width characters.
 fn is_blank(character: char) -> bool {
     !is_line_end(character) && character.is_whitespace()
         || matches!(character, '\u{ad}' | '\u{200b}' | '\u{2060}' | '\u{feff}')
 }
 
-/// A hyphen or what word processors make of several. U+FFFD stands for a dash in an encoding that the file does not name.
+/// Matches a hyphen, or a dash that word processors substitute for hyphens. U+FFFD stands for a dash in an
+/// unknown encoding.
 fn is_dash(character: char) -> bool {
     matches!(character, '-' | '\u{2010}'..='\u{2015}' | '\u{2212}' | '\u{fffd}')
 }

@@ -1,4 +1,4 @@
-//! Private keys in PEM, with a passphrase and without.
+//! Plain and encrypted private keys in PEM.
 
 use crate::Error;
 
@@ -8,47 +8,48 @@ use super::{Block, ENCRYPTED_HEADER, PRIVATE_KEY, REMEDY_ENCRYPTED, missing, ope
 /// PKCS#8, PKCS#1 (RFC 8017) and SEC 1 (RFC 5915).
 pub(super) const KEYS: [&str; 3] = [PRIVATE_KEY, "RSA PRIVATE KEY", "EC PRIVATE KEY"];
 pub(super) const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
-/// The header that names cipher and initialization vector, RFC 1421 section 4.6.1.3.
+/// The header that gives the cipher and initialization vector (RFC 1421 section 4.6.1.3).
 const CIPHER_HEADER: &str = "DEK-Info:";
 
-/// A private key as it stands in a text.
+/// A private key read from PEM text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PrivateKey {
-    /// Without a passphrase.
+    /// An unencrypted key.
     Plain(Block),
-    /// It takes a passphrase to read it.
+    /// A key that requires a passphrase.
     Encrypted(EncryptedKey),
 }
 
 /// A private key that is encrypted with a passphrase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncryptedKey {
-    /// Where it stands, for messages: `line 1: the PEM block ENCRYPTED PRIVATE KEY`.
+    /// The key's location, for error messages: `line 1: the PEM block ENCRYPTED PRIVATE KEY`.
     pub place: String,
-    /// How it is encrypted.
+    /// The encryption scheme.
     pub encryption: Encryption,
-    /// The encrypted content. For [`Encryption::Traditional`], its label is that of the key that is inside.
+    /// The encrypted content. For [`Encryption::Traditional`], the label is that of the decrypted key.
     pub block: Block,
 }
 
 /// How a private key is encrypted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Encryption {
-    /// PKCS#8, RFC 5958 section 3: the content says how.
+    /// PKCS#8 (RFC 5958 section 3). The content specifies the algorithm.
     Pkcs8,
-    /// As OpenSSL has encrypted PKCS#1 and SEC 1 since before PKCS#8.
+    /// OpenSSL's legacy encryption of PKCS#1 and SEC 1 keys.
     Traditional {
-        /// By OpenSSL's name, such as `AES-256-CBC`.
+        /// The OpenSSL cipher name, such as `AES-256-CBC`.
         cipher: String,
-        /// Initialization vector, in hexadecimal digits. Its beginning is the salt of the passphrase.
+        /// The initialization vector in hexadecimal. Its first bytes are also the salt for the passphrase.
         iv: String,
     },
 }
 
-/// The first private key of a text. One that is encrypted in PKCS#8 is taken where there is no other.
+/// Returns the first private key in `text`. An encrypted PKCS#8 key is returned only if there is no other
+/// key.
 ///
 /// # Errors
-/// [`Error::Pem`] when the text holds no key, or a broken one. `what` names the text in the message.
+/// [`Error::Pem`] if the key is missing or malformed. `what` names the input in the error.
 pub fn any_private_key(what: &str, text: &str) -> Result<PrivateKey, Error> {
     let blocks = armor::blocks(text);
     let with_label = |labels: &[&str]| blocks.iter().find(|block| labels.contains(&block.label.as_str()));
@@ -63,10 +64,10 @@ pub fn any_private_key(what: &str, text: &str) -> Result<PrivateKey, Error> {
     Ok(PrivateKey::Encrypted(EncryptedKey { place: place(text, key), encryption, block }))
 }
 
-/// The first private key of a text, in any of the forms in which keys are written without a passphrase.
+/// Returns the first private key in `text`, which must be unencrypted PKCS#8, PKCS#1 or SEC 1.
 ///
 /// # Errors
-/// [`Error::Pem`] as [`any_private_key`], and for an encrypted key.
+/// [`Error::Pem`] if the key is missing, malformed or encrypted.
 pub fn private_key(what: &str, text: &str) -> Result<Block, Error> {
     match any_private_key(what, text)? {
         PrivateKey::Plain(block) => Ok(block),
@@ -76,7 +77,8 @@ pub fn private_key(what: &str, text: &str) -> Result<Block, Error> {
     }
 }
 
-/// What the headers of an encrypted key say, and the content after them. What they lack is empty.
+/// Parses the headers of an encrypted key, and also returns the content after them. Missing values are left
+/// empty.
 fn split_headers(body: &str) -> (Encryption, &str) {
     let header = body.split_once(CIPHER_HEADER).map_or(body, |(_, header)| header.trim_start());
     let is_name = |character: char| character.is_ascii_alphanumeric() || character == '-';

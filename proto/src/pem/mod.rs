@@ -1,4 +1,5 @@
-//! PEM (RFC 7468): written strictly; read as it reaches people, with text around it, indented, quoted or on one line.
+//! PEM (RFC 7468). Encoding is strict. Decoding is lenient: blocks may be surrounded by text, indented,
+//! quoted or on a single line.
 
 mod armor;
 mod keys;
@@ -22,47 +23,48 @@ pub const PRIVATE_KEY: &str = "PRIVATE KEY";
 pub const CERTIFICATE_REQUEST: &str = "CERTIFICATE REQUEST";
 
 const LINE: usize = 64;
-/// The header of encrypted keys before PKCS#8, RFC 1421 section 4.6.1.1.
+/// The header that marks a legacy encrypted key (RFC 1421 section 4.6.1.1).
 const ENCRYPTED_HEADER: &str = "Proc-Type:";
-const REMEDY_ENCRYPTED: &str = "is encrypted, and nobody is there to type its passphrase: `openssl pkey -in FILE -out PLAIN` takes it off";
+const REMEDY_ENCRYPTED: &str =
+    "is encrypted, and no passphrase can be entered here: decrypt it with `openssl pkey -in FILE -out PLAIN`";
 
-/// In what else certificates are exported, by what stands first in its SEQUENCE, and what to do with it.
+/// Unsupported certificate containers: the first bytes inside the outer SEQUENCE, and the error message.
 const CONTAINERS: [(&[u8], &str); 2] = [
     (
         &[2, 1, 3],
-        "this is PKCS#12 (.pfx, .p12): `openssl pkcs12 -in FILE -nokeys -out CERTIFICATE` takes the certificate out",
+        "this is PKCS#12 (.pfx, .p12): `openssl pkcs12 -in FILE -nokeys -out CERTIFICATE` extracts the certificate",
     ),
     (
         &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2],
-        "this is PKCS#7 (.p7b): `openssl pkcs7 -inform der -in FILE -print_certs -out CERTIFICATE` takes the certificate out",
+        "this is PKCS#7 (.p7b): `openssl pkcs7 -inform der -in FILE -print_certs -out CERTIFICATE` extracts the certificate",
     ),
 ];
 const REMEDY_PKCS7: &str =
-    "; `openssl pkcs7 -in FILE -print_certs -out CERTIFICATE` takes the certificate out";
+    "; `openssl pkcs7 -in FILE -print_certs -out CERTIFICATE` extracts the certificate";
 
-/// Signs of `=` at the end say nothing that the length does not, and are easily lost.
+/// Padding is optional, because it is redundant and easily lost.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// One block of a PEM text.
+/// A decoded PEM block.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Block {
-    /// `CERTIFICATE`, `PRIVATE KEY` ...
+    /// The label, such as `CERTIFICATE` or `PRIVATE KEY`.
     pub label: String,
-    /// What is inside.
+    /// The decoded content.
     pub der: Vec<u8>,
 }
 
 impl std::fmt::Debug for Block {
-    // Private keys pass here: the content stays out of logs.
+    // The block may be a private key, so keep its content out of logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Block({}, {} bytes)", self.label, self.der.len())
     }
 }
 
-/// Writes one block, lines of 64 characters, ending in a newline.
+/// Encodes one block, with 64-character lines and a trailing newline.
 #[must_use]
 pub fn encode(label: &str, der: &[u8]) -> String {
     let body = STANDARD.encode(der);
@@ -78,25 +80,24 @@ pub fn encode(label: &str, der: &[u8]) -> String {
     text
 }
 
-/// Writes certificates one after the other: a chain, leaf first.
+/// Encodes a certificate chain in the given order.
 #[must_use]
 pub fn encode_certificates<T: AsRef<[u8]>>(chain: &[T]) -> String {
     chain.iter().map(|der| encode(CERTIFICATE, der.as_ref())).collect()
 }
 
-/// Every block of a text, in order. Text between blocks is skipped.
+/// Decodes all blocks in order, skipping any text between them.
 ///
 /// # Errors
-/// [`Error::Pem`] for a block without its end or with something else than base64 inside. `what` names the text
-/// in the message.
+/// [`Error::Pem`] if a block is truncated or is not valid base64. `what` names the input in the error.
 pub fn decode(what: &str, text: &str) -> Result<Vec<Block>, Error> {
     armor::blocks(text).iter().map(|block| open(what, text, block)).collect()
 }
 
-/// The DER of every block with this label; at least one. What other blocks hold does not matter.
+/// Decodes all blocks with this label, and ignores the others. The result is never empty.
 ///
 /// # Errors
-/// [`Error::Pem`] when the text holds none, or a broken one.
+/// [`Error::Pem`] if there is no such block, or if one is malformed.
 pub fn decode_all(what: &str, label: &str, text: &str) -> Result<Vec<Vec<u8>>, Error> {
     let blocks = armor::blocks(text);
     let wanted = blocks.iter().filter(|block| block.label == label);
@@ -104,20 +105,21 @@ pub fn decode_all(what: &str, label: &str, text: &str) -> Result<Vec<Vec<u8>>, E
     if found.is_empty() { Err(missing(what, label, &blocks)) } else { Ok(found) }
 }
 
-/// DER as it is, or the first block with this label of a PEM text, in whatever encoding that is saved.
+/// Returns DER input unchanged, or decodes the first block with this label from PEM text in any encoding.
 ///
 /// # Errors
-/// [`Error::Pem`] as [`decode_all`].
+/// See [`decode_all`].
 pub fn der_or_pem(what: &str, label: &str, bytes: &[u8]) -> Result<Vec<u8>, Error> {
     Ok(der_or_all_pem(what, label, bytes)?.swap_remove(0))
 }
 
-/// As [`der_or_pem`], with every block of that label; at least one.
+/// Like [`der_or_pem`], but returns all blocks with this label. The result is never empty.
 ///
 /// # Errors
-/// [`Error::Pem`] as [`decode_all`].
+/// See [`decode_all`].
 pub fn der_or_all_pem(what: &str, label: &str, bytes: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    // A SEQUENCE of 128 bytes or more (X.690 section 8.1.3.5) may quote PEM; no text begins like one.
+    // Check for DER first, because it may contain PEM text. No text starts like a SEQUENCE of 128 bytes or
+    // more (X.690 section 8.1.3.5).
     if let [0x30, length @ 0x81..=0x84, rest @ ..] = bytes {
         let inside = rest.get(usize::from(length - 0x80)..).unwrap_or_default();
         return match CONTAINERS.iter().find(|(start, _)| inside.starts_with(start)) {
@@ -137,7 +139,7 @@ fn open(what: &str, text: &str, block: &Armored<'_>) -> Result<Block, Error> {
     let broken = |problem: &str| broken(what, text, block, problem);
     let Some(body) = block.body else {
         let problem =
-            format!("is cut short: it needs both -----BEGIN {label}----- and -----END {label}-----");
+            format!("is truncated: it needs both -----BEGIN {label}----- and -----END {label}-----");
         return Err(broken(&problem));
     };
     if body.contains(ENCRYPTED_HEADER) {
@@ -157,7 +159,7 @@ fn broken(what: &str, text: &str, block: &Armored<'_>, problem: &str) -> Error {
     Error::Pem { what: what.to_owned(), reason: format!("{} {problem}", place(text, block)) }
 }
 
-/// Where a block stands, for messages.
+/// Describes a block's location for error messages.
 fn place(text: &str, block: &Armored<'_>) -> String {
     format!("line {}: the PEM block {}", input::line_at(text, block.start), block.label)
 }

@@ -1,7 +1,7 @@
 use super::keys::{ENCRYPTED, KEYS};
 use super::*;
 
-/// As long as a small certificate, a SEQUENCE like one.
+/// Returns a SEQUENCE with the size of a small certificate.
 fn der(fill: u8) -> Vec<u8> {
     [&[0x30, 0x81, 200][..], &[fill; 200]].concat()
 }
@@ -16,30 +16,31 @@ fn round_trip_of_every_length() {
         let der: Vec<u8> = (0..length).collect();
         let text = format!("Subject: somebody\n{}trailing\n", encode(CERTIFICATE, &der));
         assert!(text.lines().all(|line| line.len() <= LINE));
-        assert_eq!(decode_all("certificate", CERTIFICATE, &text).expect("own output"), [der]);
+        assert_eq!(decode_all("certificate", CERTIFICATE, &text).expect("round trip"), [der]);
     }
 }
 
-/// The first certificate of a chain is the device's: whatever hides it would have its issuer registered.
+/// The first certificate of a chain is the device's. If it were skipped, its issuer would be registered
+/// instead.
 #[test]
-fn a_chain_has_its_leaf_first_in_each_form_in_which_it_is_saved() {
+fn the_leaf_comes_first_in_every_supported_text_format() {
     let plain = chain();
     let utf16 = |text: &str, mark: &[u8], bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
         mark.iter().copied().chain(text.encode_utf16().flat_map(bytes)).collect()
     };
     for (form, saved) in [
-        ("as it is", plain.clone().into_bytes()),
+        ("unmodified", plain.clone().into_bytes()),
         ("a byte-order mark", ["\u{feff}", &plain].concat().into_bytes()),
-        ("one before each file of several", plain.replace("-----BEGIN", "\u{feff}-----BEGIN").into_bytes()),
+        ("byte-order marks between blocks", plain.replace("-----BEGIN", "\u{feff}-----BEGIN").into_bytes()),
         ("UTF-16", utf16(&plain, &[0xff, 0xfe], u16::to_le_bytes)),
-        ("UTF-16, big end first", utf16(&plain, &[0xfe, 0xff], u16::to_be_bytes)),
-        ("UTF-16 without its mark", utf16(&plain, &[], u16::to_le_bytes)),
+        ("UTF-16, big-endian", utf16(&plain, &[0xfe, 0xff], u16::to_be_bytes)),
+        ("UTF-16 without a BOM", utf16(&plain, &[], u16::to_le_bytes)),
         ("a comment in Latin-1", [b"# Ger\xe4t\n", plain.as_bytes()].concat()),
-        ("Windows line ends", plain.replace('\n', "\r\n").into_bytes()),
-        ("old Mac line ends", plain.replace('\n', "\r").into_bytes()),
+        ("Windows line endings", plain.replace('\n', "\r\n").into_bytes()),
+        ("old Mac line endings", plain.replace('\n', "\r").into_bytes()),
         ("trailing spaces", plain.replace('\n', " \t\n").into_bytes()),
-        ("no last line end", plain.trim_end().as_bytes().to_vec()),
-        ("one file at the end of another", plain.replace("-----\n-----", "----------").into_bytes()),
+        ("no final newline", plain.trim_end().as_bytes().to_vec()),
+        ("no newline between blocks", plain.replace("-----\n-----", "----------").into_bytes()),
         ("YAML", format!("tls:\n  chain: |\n    {}", plain.replace('\n', "\n    ")).into_bytes()),
         (
             "JSON",
@@ -48,11 +49,11 @@ fn a_chain_has_its_leaf_first_in_each_form_in_which_it_is_saved() {
         ("C", format!("\"{}\";", plain.trim_end().replace('\n', "\\n\" \\\n  \"")).into_bytes()),
         ("mail", format!("Hello,\n> {}", plain.replace('\n', "\n> ")).into_bytes()),
         ("one line", plain.replace('\n', " ").into_bytes()),
-        ("nothing between", plain.replace('\n', "").into_bytes()),
+        ("no line breaks", plain.replace('\n', "").into_bytes()),
         ("no-break spaces", plain.replace(' ', "\u{a0}").into_bytes()),
         ("joined dashes", plain.replace("-----", "\u{2014}\u{2014}-").into_bytes()),
         (
-            "those of Windows",
+            "Windows-1252 dashes",
             plain.replace("-----", "---").bytes().map(|b| if b == b'-' { 0x97 } else { b }).collect(),
         ),
         ("lost dashes", plain.trim_matches(['-', '\n']).as_bytes().to_vec()),
@@ -67,7 +68,7 @@ fn a_chain_has_its_leaf_first_in_each_form_in_which_it_is_saved() {
 }
 
 #[test]
-fn what_only_speaks_of_blocks_is_none() {
+fn boundaries_in_comments_are_ignored() {
     let comment = "# From -----BEGIN CERTIFICATE----- to -----END CERTIFICATE-----: the device's own.\n\
                    # Begins with ---- BEGIN CERTIFICATE ---- and holds /etc/ssl/certs/device.pem\n";
     let disabled = chain().replace('\n', "\n# ");
@@ -77,13 +78,13 @@ fn what_only_speaks_of_blocks_is_none() {
 }
 
 #[test]
-fn broken_text_is_named() {
+fn errors_describe_the_malformed_block() {
     let whole = format!("# two\n{}{}", encode(CERTIFICATE, &[7; 100]), chain());
-    let first_line_lost = chain().split_once('\n').expect("it has lines").1.to_owned();
+    let first_line_lost = chain().split_once('\n').expect("several lines").1.to_owned();
     for (text, expected) in [
-        (whole.replacen("-----END", "-----FIN", 1), "line 2: the PEM block CERTIFICATE is cut short"),
+        (whole.replacen("-----END", "-----FIN", 1), "line 2: the PEM block CERTIFICATE is truncated"),
         (whole.replace("BwcH", "B*cH"), "line 2: the PEM block CERTIFICATE is not base64"),
-        (first_line_lost, "line 1: the PEM block CERTIFICATE is cut short"),
+        (first_line_lost, "line 1: the PEM block CERTIFICATE is truncated"),
         (String::from("hello"), "no PEM block"),
         (encode(PRIVATE_KEY, &[1]), "found PRIVATE KEY"),
         (String::from("-----BEGIN CERTIFICATE-----END CERTIFICATE-----"), "no PEM block"),
@@ -94,7 +95,7 @@ fn broken_text_is_named() {
 }
 
 #[test]
-fn keys_in_each_form_without_a_passphrase() {
+fn only_unencrypted_keys_in_supported_formats_are_accepted() {
     let parameters = encode("EC PARAMETERS", &[6, 1]);
     for label in KEYS {
         let text = format!("{parameters}{}{}", encode(label, &der(5)), chain());
@@ -118,7 +119,7 @@ fn keys_in_each_form_without_a_passphrase() {
 }
 
 #[test]
-fn a_key_with_a_passphrase_says_how_it_is_encrypted() {
+fn an_encrypted_key_reports_its_encryption_scheme() {
     let headers = "\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00FF\n\n";
     let old = encode("EC PRIVATE KEY", &der(5)).replacen('\n', headers, 1);
     let traditional = Encryption::Traditional { cipher: "AES-128-CBC".to_owned(), iv: "00FF".to_owned() };
@@ -130,7 +131,7 @@ fn a_key_with_a_passphrase_says_how_it_is_encrypted() {
         (old.replace('\n', " "), traditional, "EC PRIVATE KEY"),
     ] {
         let key = any_private_key("key", &format!("{}{text}", chain())).expect(&text);
-        let PrivateKey::Encrypted(key) = key else { panic!("it is encrypted: {text}") };
+        let PrivateKey::Encrypted(key) = key else { panic!("not encrypted: {text}") };
         assert_eq!((key.encryption, key.block.label.as_str()), (encryption, label), "{text}");
         assert_eq!(key.block.der, der(5), "{text}");
         assert!(key.place.ends_with(&format!(": the PEM block {label}")), "{}", key.place);
@@ -141,7 +142,7 @@ fn a_key_with_a_passphrase_says_how_it_is_encrypted() {
 }
 
 #[test]
-fn requests_have_two_labels() {
+fn both_csr_labels_are_accepted() {
     for label in [CERTIFICATE_REQUEST, "NEW CERTIFICATE REQUEST"] {
         let text = encode(label, &der(6));
         assert_eq!(der_or_pem("csr", CERTIFICATE_REQUEST, text.as_bytes()).expect(label), der(6));
@@ -149,7 +150,7 @@ fn requests_have_two_labels() {
 }
 
 #[test]
-fn der_passes_as_it_is() {
+fn der_is_returned_unchanged() {
     assert_eq!(der_or_pem("c", CERTIFICATE, &[0x30, 0]).expect("DER"), [0x30, 0]);
     let pem = encode(CERTIFICATE, &[0x30, 0]);
     assert_eq!(der_or_pem("c", CERTIFICATE, pem.as_bytes()).expect("PEM"), [0x30, 0]);
@@ -158,7 +159,7 @@ fn der_passes_as_it_is() {
 }
 
 #[test]
-fn other_exports_are_named_with_what_to_do() {
+fn pkcs7_and_pkcs12_errors_suggest_a_conversion() {
     let pkcs7 =
         [&[0x30, 0x82, 2, 0][..], &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2], &[0; 500]].concat();
     let pkcs12 = [&[0x30, 0x82, 2, 0, 2, 1, 3, 0x30][..], &[0; 500]].concat();
@@ -172,15 +173,15 @@ fn other_exports_are_named_with_what_to_do() {
     }
 }
 
-/// What a peer sends is read in a time that grows with its length alone: seconds here would else be hours.
+/// Untrusted input must be parsed in linear time. Quadratic parsing would take hours here instead of seconds.
 #[test]
-fn a_hostile_text_takes_no_longer() {
+fn adversarial_input_is_parsed_in_linear_time() {
     let begun = std::time::Instant::now();
     for piece in
         ["END", "END ", "-----BEGIN A-----", "-----END A-----\n", "BEGIN A-", "BEGIN \u{2014}", "BEGIN A\\n"]
     {
         let text = piece.repeat((1 << 20) / piece.len());
-        // Refused or taken as it is: only the time counts.
+        // The result is irrelevant; only the time is checked.
         let _ = der_or_pem("c", CERTIFICATE, text.as_bytes());
     }
     assert!(begun.elapsed() < std::time::Duration::from_secs(60), "{:?}", begun.elapsed());

@@ -112,7 +112,7 @@ impl ConnAck {
 
     pub(crate) fn write(&self, version: Version, out: &mut BytesMut) -> Result<(), EncodeError> {
         if self.session_present && self.reason != ReasonCode::Success {
-            return Err(EncodeError::Contradiction("session present in a refusal"));
+            return Err(EncodeError::Contradiction("Session Present with a failure reason code"));
         }
         out.put_u8(u8::from(self.session_present && version != Version::V31));
         if version.is_v5() {

@@ -105,7 +105,7 @@ impl Publish {
     fn check(&self, version: Version) -> Result<(), EncodeError> {
         let aliased = version.is_v5() && self.properties.topic_alias.is_some();
         let contradiction = if self.packet_id.is_some() != (self.qos > QoS::AtMostOnce) {
-            "a packet identifier goes with QoS 1 and 2 only"
+            "a packet identifier must be given exactly for QoS 1 and 2"
         } else if self.dup && self.qos == QoS::AtMostOnce {
             "DUP with QoS 0"
         } else if self.topic.is_empty() && !aliased {

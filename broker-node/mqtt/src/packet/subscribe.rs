@@ -112,7 +112,7 @@ impl Subscribe {
         }
         for Subscription { filter, options } in &self.subscriptions {
             if options.no_local && filter.share().is_some() {
-                return Err(EncodeError::Contradiction("no local on a shared subscription"));
+                return Err(EncodeError::Contradiction("No Local on a shared subscription"));
             }
             put_string(out, filter);
             out.put_u8(options.bits(version));

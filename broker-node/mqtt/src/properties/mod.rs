@@ -58,8 +58,8 @@ identifiers! {
 }
 
 impl PropertyId {
-    /// Returns whether the property may appear more than once. Packets that are stricter check for
-    /// themselves.
+    /// Returns whether the property may appear more than once. Packets with stricter rules enforce them in
+    /// their own decoders.
     const fn may_repeat(self) -> bool {
         matches!(self, PropertyId::UserProperty | PropertyId::SubscriptionIdentifier)
     }

@@ -17,7 +17,7 @@ fn round_trip(packet: &Packet, version: Version) -> Result<(), TestCaseError> {
     let too_large = DecodeError::from(Fault::PacketTooLarge);
     prop_assert_eq!(peek(&frame, size - 1), Err(too_large));
     for cut in 0..frame.len() {
-        let Ok(Peek::Need(more)) = peek(&frame[..cut], size) else { panic!("{cut} bytes are no packet") };
+        let Ok(Peek::Need(more)) = peek(&frame[..cut], size) else { panic!("expected Need at {cut} bytes") };
         prop_assert!(more > 0 && cut + more <= frame.len(), "{} more after {}", more, cut);
     }
     let decoded = decode(frame, version);
