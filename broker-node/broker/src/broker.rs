@@ -1,4 +1,4 @@
-//! The composition root: from a configuration to a running node, and its orderly end.
+//! The composition root, which starts a node from its configuration and shuts it down gracefully.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,17 +26,17 @@ use crate::node::{Node, Parts};
 use crate::transport::tls::{Source, provider};
 use crate::watch::{Driver, Governed, Sweep};
 
-/// How long connections may take to close at the end, beyond their deadline.
+/// How long shutdown waits for connections to close, in addition to `cut_deadline`.
 const DRAIN_MARGIN: Duration = Duration::from_secs(3);
-/// The last call is tried again for so long: the replicas may be replaced at the same time. ...
+/// How long the request to leave the cluster is retried. The replicas may be restarting at the same time.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(20);
-/// ... Each has so long to answer.
+/// The timeout of each attempt to leave.
 const LEAVE_ANSWER: Duration = Duration::from_secs(2);
-/// Sweeps that a receiver may be behind before it misses some.
+/// The number of sweeps by which a receiver may lag before it misses some.
 const SWEEPS_KEPT: usize = 64;
 const READY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A running broker node. Dropping it ends it abruptly: sessions are cut, and the lease is left to run out.
+/// A running broker node. Dropping it stops it abruptly: sessions are cut, and the lease is left to expire.
 pub struct Broker {
     node: Arc<Node>,
     drain: Drain,
@@ -47,11 +47,11 @@ pub struct Broker {
     removed: CancellationToken,
     sweeps: broadcast::Sender<Sweep>,
     watch: Option<JoinHandle<()>>,
-    /// Present where the node joined by a token: its place goes with it.
+    /// Set if the node joined with a token, in which case it leaves the cluster on shutdown.
     leaving: Option<ControlChannel>,
 }
 
-/// Not ready within the time that was given.
+/// The node did not become ready within the timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("broker node {name} is not ready after {after:?}: {why}")]
 pub struct NotReady {
@@ -61,17 +61,17 @@ pub struct NotReady {
 }
 
 impl Broker {
-    /// Binds the listeners, reads the server certificates, joins the cluster and starts to watch it. Returns when the node is a
-    /// member. Clients can connect once it is ready, which [`Broker::wait_ready`] tells. Must be called within a
-    /// multi-threaded tokio runtime.
+    /// Binds the listeners, reads the server certificates, joins the cluster and starts the watch stream.
+    /// Returns once the node is a member. Clients can connect when it is ready; see [`Broker::wait_ready`].
+    /// Must be called within a multi-threaded tokio runtime.
     ///
     /// # Errors
-    /// See [`Error`]. A control plane that cannot be reached is none: the node waits for it.
+    /// See [`Error`]. An unreachable control plane is not an error: the node waits for it.
     pub async fn start(config: Config) -> Result<Broker, Error> {
         config.check()?;
         let open_files_max = revoq_proto::open_files::raise_limit();
         let mut sockets = Sockets::bind(&config)?;
-        // Before the node joins: a token may be good for one time only, and must not be spent on files that cannot be used.
+        // Read the files before joining, so that a single-use token is not wasted if they are unusable.
         let source = sockets.needs_certificate().then(|| Source::open(&config)).transpose()?;
         let mut member = join(&config, sockets.http.as_ref()).await?;
         let tls = Tls::from(Identity::clone(&member.identity));
@@ -153,7 +153,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Links this node to others, which connect to the socket.
+    /// Opens the mesh. Other broker nodes connect to `socket`.
     fn open_mesh(&self, config: &Config, socket: TcpListener, identity: &Identity) -> Result<Gateway, Error> {
         Gateway::open(
             mesh::Parts {
@@ -169,7 +169,7 @@ impl Broker {
         )
     }
 
-    /// What the watch driver works on.
+    /// Collects the state that the watch driver needs.
     fn governed(&self, gateway: Option<Arc<Gateway>>) -> Governed {
         let node = &self.node;
         Governed {
@@ -188,38 +188,39 @@ impl Broker {
         }
     }
 
-    /// Where MQTT is served, in the order of the configuration, with the ports that were drawn for port 0.
+    /// Returns the MQTT listener addresses in configuration order, with the ephemeral port in place of port
+    /// 0.
     #[must_use]
     pub fn addresses(&self) -> &[(ListenerKind, SocketAddr)] {
         &self.addresses
     }
 
-    /// Where health and metrics are served.
+    /// Returns the address that serves health checks and metrics.
     #[must_use]
     pub fn http_address(&self) -> Option<SocketAddr> {
         self.http_address
     }
 
-    /// The number that the cluster gave to this node.
+    /// Returns the id that the cluster assigned to this node.
     #[must_use]
     pub fn node_id(&self) -> u64 {
         self.node.id.0
     }
 
-    /// What the cluster calls the node.
+    /// Returns the node's name in the cluster.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.node.name
     }
 
-    /// Each sweep from now on: the moments at which gates were shut.
+    /// Subscribes to future sweeps, which report when gates were shut.
     #[must_use]
     pub fn sweeps(&self) -> broadcast::Receiver<Sweep> {
         self.sweeps.subscribe()
     }
 
-    /// Waits until the node can serve: a fresh view, a server certificate where one is needed, and open listeners. A drained
-    /// node can, though it is not ready.
+    /// Waits until the node has a fresh view, open listeners and, if needed, a server certificate. This also
+    /// succeeds for a drained node, although `/readyz` reports it as not ready.
     ///
     /// # Errors
     /// [`NotReady`] after `timeout`, with the reason that `/readyz` gives.
@@ -235,19 +236,19 @@ impl Broker {
         }
     }
 
-    /// Waits until the cluster has removed this node. It serves nobody then, and can only end.
+    /// Waits until the cluster has removed this node. It then serves no clients, and should be shut down.
     pub async fn removed(&self) {
         self.removed.cancelled().await;
     }
 
-    /// Sends the clients away in the time that the configuration gives for it. [`Broker::shutdown`] follows, whenever the caller has had
-    /// enough of this.
+    /// Disconnects clients gradually, as [`Config::drain`] specifies. Call [`Broker::shutdown`] afterwards.
+    /// The future may be dropped to end the drain early.
     pub async fn leave(&self) {
         self.drain.run(&self.node.access).await;
     }
 
-    /// Ends in order: no new clients, those that are there are told (MQTT 5.0: 0x8B), and the control plane learns that
-    /// every gate is shut, so that no fence waits for this node.
+    /// Shuts down gracefully: stops accepting clients, disconnects the connected ones (MQTT 5.0: 0x8B), and
+    /// tells the control plane that every gate is shut, so that no fence waits for this node.
     pub async fn shutdown(mut self) {
         let sessions = self.node.access.drain();
         tracing::info!(sessions, "draining");
@@ -255,18 +256,19 @@ impl Broker {
         tasks.close();
         let deadline = self.node.access.view.load().settings().cut_deadline + DRAIN_MARGIN;
         if tokio::time::timeout(deadline, tasks.wait()).await.is_err() {
-            tracing::warn!(tasks = tasks.len(), "some connections did not end in time");
+            tracing::warn!(tasks = tasks.len(), "some connections did not close in time");
         }
-        // A client that was just being let in when the others were drained.
+        // A client may have been accepted concurrently with the first drain.
         self.node.access.drain();
-        // The control plane has others close their links once it knows that this node leaves.
+        // Flush first: once the control plane knows that this node is leaving, the other nodes close their
+        // links.
         self.node.mesh.until_heard().await;
         self.node.shard.until_answered().await;
         self.farewell.cancel();
         if let Some(watch) = self.watch.take() {
             let ended = tokio::task::spawn_blocking(move || watch.join()).await;
             if !matches!(ended, Ok(Ok(()))) {
-                tracing::error!("the watch thread ended by a panic");
+                tracing::error!("the watch thread panicked");
             }
         }
         if let Some(channel) = self.leaving.take().filter(|_| !self.removed.is_cancelled()) {
@@ -276,7 +278,7 @@ impl Broker {
     }
 }
 
-/// Makes the node a member. However long that takes, it says meanwhile that it lives.
+/// Joins the cluster, and serves health checks for as long as that takes.
 async fn join(config: &Config, http: Option<&TcpListener>) -> Result<Member, Error> {
     let (stop, listen) = (CancellationToken::new(), http.and_then(|socket| socket.local_addr().ok()));
     let _stopped = stop.clone().drop_guard();
@@ -287,7 +289,8 @@ async fn join(config: &Config, http: Option<&TcpListener>) -> Result<Member, Err
     identity::obtain(config).await
 }
 
-/// What is the same when the node starts again after a crash, and known to nobody else: the key of a node that joined is not.
+/// Returns a secret that is unchanged after a crash. The key of a node that joined with a token is not
+/// suitable, because it is generated at each start.
 fn lasting_secret(config: &Config, member: &Member) -> Vec<u8> {
     match (&config.join_token, &config.join_secret) {
         (Some(token), _) => token.clone().into_bytes(),
@@ -296,9 +299,9 @@ fn lasting_secret(config: &Config, member: &Member) -> Vec<u8> {
     }
 }
 
-/// Gives the node's place back. Where that fails, the leader forgets the node after a while.
+/// Removes this node from the cluster. If that fails, the leader removes it after a timeout.
 async fn leave(channel: &ControlChannel) {
-    // Repeatable: who has left already is not known any more, and changes nothing.
+    // The request is idempotent: a node that has already left is unknown, so a repeat changes nothing.
     let persistence =
         Persistence { repeatable: true, patience: LEAVE_PATIENCE, answer_timeout: LEAVE_ANSWER };
     let left = channel.call(persistence, |channel| async move {
@@ -307,7 +310,7 @@ async fn leave(channel: &ControlChannel) {
     if let Ok(Err(error)) = tokio::time::timeout(LEAVE_PATIENCE, left).await
         && error.code() != Code::Unauthenticated
     {
-        tracing::warn!(%error, "the control plane does not know that this node left");
+        tracing::warn!(%error, "cannot tell the control plane that this node is leaving");
     }
 }
 
@@ -328,13 +331,13 @@ mod tests {
     use super::*;
     use crate::transport::tls::tests::certificates::self_signed_ca;
 
-    /// A node with this server certificate that would join through this replica.
+    /// Returns the configuration of a node that uses `certificate` and joins through `replica`.
     fn config(replica: &std::net::TcpListener, certificate: PathBuf) -> Config {
         let token = JoinToken { authority_der: self_signed_ca().der, secret: [7; 32] };
         let any_port = || SocketAddr::from(([127, 0, 0, 1], 0));
         Config {
             name: "node".to_owned(),
-            control_plane: vec![replica.local_addr().expect("it is bound").to_string()],
+            control_plane: vec![replica.local_addr().expect("a bound socket").to_string()],
             join_token: Some(token.to_string()),
             tls_listen: vec![any_port()],
             http_listen: None,
@@ -345,13 +348,13 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn files_that_cannot_be_used_leave_the_join_token_as_it_is() {
+    async fn unusable_certificate_files_do_not_consume_the_join_token() {
         let replica = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        replica.set_nonblocking(true).expect("it can be asked whether somebody came");
-        let folder = tempfile::tempdir().expect("a folder");
+        replica.set_nonblocking(true).expect("a non-blocking socket");
+        let folder = tempfile::tempdir().expect("a directory");
         let file = folder.path().join("server.pem");
         let key = rcgen::KeyPair::generate().expect("a key");
-        let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("it is signed").pem();
+        let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("a certificate").pem();
         let broken = config(&replica, file.clone());
         let unnamed = Config {
             tls_certificate: Vec::new(),
@@ -368,19 +371,19 @@ mod tests {
             ),
             (&unnamed, String::new(), "tls_names"),
         ] {
-            std::fs::write(&file, content).expect("it is written");
+            std::fs::write(&file, content).expect("the write succeeds");
             let error = Broker::start(config.clone()).await.err().expect(expected).to_string();
             assert!(error.contains(expected), "{error}");
-            assert_eq!(replica.accept().expect_err("nobody came").kind(), ErrorKind::WouldBlock, "{error}");
+            assert_eq!(replica.accept().expect_err("no attempt").kind(), ErrorKind::WouldBlock, "{error}");
         }
-        std::fs::write(&file, certificate + &key.serialize_pem()).expect("it is written");
+        std::fs::write(&file, certificate + &key.serialize_pem()).expect("the write succeeds");
         let joining = tokio::spawn(Broker::start(broken));
         let came = async {
             while replica.accept().is_err() {
                 tokio::time::sleep(READY_INTERVAL).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), came).await.expect("good files let it join");
+        tokio::time::timeout(Duration::from_secs(20), came).await.expect("the node tries to join");
         joining.abort();
     }
 }

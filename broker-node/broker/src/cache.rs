@@ -1,4 +1,4 @@
-//! A bounded map that forgets what is not asked for.
+//! A bounded cache that evicts entries that have not been used recently.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
@@ -8,8 +8,8 @@ use revoq_credentials::Fingerprint;
 
 const SHARDS: usize = 16;
 
-/// Sharded, each shard two generations: when the younger is full, the older is dropped and the younger takes its
-/// place. A hit moves its entry into the younger one.
+/// A sharded cache with two generations per shard. When the young generation is full, it replaces the old
+/// one. A hit moves the entry into the young generation.
 pub(crate) struct Cache<V, K = Fingerprint> {
     hasher: RandomState,
     shards: [Mutex<Generations<V, K>>; SHARDS],
@@ -22,7 +22,7 @@ struct Generations<V, K> {
 }
 
 impl<V, K: Copy + Eq + Hash> Cache<V, K> {
-    /// Holds `entries_max` entries or a few more.
+    /// Creates a cache for `entries_max` entries, rounded up to a multiple of twice the number of shards.
     pub(crate) fn new(entries_max: usize) -> Cache<V, K> {
         let empty = || Mutex::new(Generations { young: HashMap::new(), old: HashMap::new() });
         let generation_max = entries_max.div_ceil(2 * SHARDS);
@@ -46,7 +46,7 @@ impl<V, K: Copy + Eq + Hash> Cache<V, K> {
         self.shard(&key).lock().keep(key, value, self.generation_max);
     }
 
-    /// Changes what is kept under a key, or the default; nobody sees it in between.
+    /// Atomically updates the value of a key, starting from the default if it is absent.
     pub(crate) fn update<R>(&self, key: K, change: impl FnOnce(&mut V) -> R) -> R
     where
         V: Default,
@@ -69,7 +69,7 @@ impl<V, K: Copy + Eq + Hash> Cache<V, K> {
 
     pub(crate) fn clear(&self) {
         for shard in &self.shards {
-            // Freed outside of the lock: a large map takes its time.
+            // Free the maps outside the lock, because dropping a large map is slow.
             let (young, old) = {
                 let mut shard = shard.lock();
                 (std::mem::take(&mut shard.young), std::mem::take(&mut shard.old))
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_within_its_bound() {
+    fn the_size_is_bounded() {
         let cache = Cache::new(320);
         for number in 0..10_000 {
             cache.keep(fingerprint(number), number);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_used_stays() {
+    fn recently_used_entries_are_not_evicted() {
         let cache = Cache::new(320);
         cache.keep(fingerprint(0), 0);
         for number in 1..10_000 {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_updated_is_found_in_either_generation() {
+    fn update_finds_entries_in_either_generation() {
         let cache = Cache::new(32);
         for number in 0..10_000 {
             cache.update(fingerprint(number), |count| *count += 1);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_removed_is_gone_from_both_generations() {
+    fn remove_deletes_from_both_generations() {
         let cache = Cache::new(32);
         cache.keep(fingerprint(1), 1);
         cache.keep(fingerprint(1), 2);

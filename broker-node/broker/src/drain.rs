@@ -1,4 +1,4 @@
-//! How a node sends clients away: a few at a time, so that the other nodes and the control plane can take them.
+//! Disconnects clients gradually, so that the other nodes and the control plane can absorb the reconnects.
 
 use std::time::Duration;
 
@@ -7,26 +7,27 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::access::{Access, Order, Shut};
 use crate::config::Drain;
 
-/// Between two groups of clients at least, and between two looks whether anybody is left.
+/// The minimum interval between batches of disconnects, and the interval between checks for remaining
+/// clients.
 const STEP: Duration = Duration::from_millis(100);
 
 impl Drain {
-    /// Before the node ends. Returns when nobody is left, or the time is over.
+    /// Drains the node before shutdown. Returns when no clients remain or the time is up.
     pub(crate) async fn run(self, access: &Access) {
         if self == Drain::default() {
             return;
         }
         access.leave();
-        tracing::info!(delay = ?self.delay, duration = ?self.duration, "not ready any more, and about to send clients away");
+        tracing::info!(delay = ?self.delay, duration = ?self.duration, "no longer ready; clients will be disconnected");
         sleep(self.delay).await;
         access.stopping.cancel();
-        // The process ends sooner where so few are left that nobody notices them.
+        // With few clients, the reconnects cause no noticeable load, so finish early.
         let enough = STEP.saturating_mul(u32::try_from(access.registry.len()).unwrap_or(u32::MAX));
         send_all_away(access, self.duration.min(enough), Shut::Draining).await;
     }
 }
 
-/// Carries out what administrators ask of the node, the latest order only. Never returns.
+/// Executes drain and rebalance commands. A new command cancels the previous one. Never returns.
 pub(crate) async fn obey(access: &Access) {
     let mut orders = access.orders.subscribe();
     loop {
@@ -57,7 +58,7 @@ async fn carry_out(access: &Access, order: Order) {
     }
 }
 
-/// Returns when nobody is left, or the time is over and everybody was told to go.
+/// Returns when no clients remain, or when the time is up and all gates are shut.
 async fn send_all_away(access: &Access, duration: Duration, why: Shut) {
     let mut pace = Pace::new(duration);
     loop {
@@ -74,8 +75,8 @@ async fn send_all_away(access: &Access, duration: Duration, why: Shut) {
     }
 }
 
-/// Sends away as many as there are beyond the node's share. Those who have been here for longest go, each once: a client
-/// that comes back may stay, and so does everybody else as soon as enough have left by themselves.
+/// Disconnects the clients in excess of the node's share, oldest first. Each is disconnected at most once, so
+/// a client that reconnects may stay. No more are disconnected once enough have left on their own.
 async fn rebalance(access: &Access, share: usize, duration: Duration) {
     let surplus = |access: &Access| access.registry.len().saturating_sub(share);
     let going = access.registry.oldest(surplus(access));
@@ -93,10 +94,10 @@ async fn rebalance(access: &Access, share: usize, duration: Duration) {
     }
 }
 
-/// Spreads clients evenly over a time.
+/// Spreads disconnects evenly over a period.
 struct Pace {
     end: Instant,
-    /// When the next group goes.
+    /// When the next batch is due.
     next: Instant,
 }
 
@@ -110,7 +111,7 @@ impl Pace {
         now >= self.end
     }
 
-    /// How many go now of `count` that are left, so that the last goes before the time is over.
+    /// Returns how many of the `count` remaining clients to disconnect now, in order to finish on time.
     fn due(&mut self, now: Instant, count: usize) -> usize {
         let left = self.end.saturating_duration_since(now);
         if left.is_zero() {
@@ -131,7 +132,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// How many of `count` go in each quarter of a time.
+    /// Returns how many of `count` clients are disconnected in each quarter of `duration`.
     fn quarters(count: usize, duration: Duration) -> [usize; 4] {
         let mut pace = Pace::new(duration);
         let (start, mut left, mut gone) = (pace.next, count, [0; 4]);
@@ -139,14 +140,14 @@ mod tests {
             let now = pace.next;
             let due = pace.due(now, left);
             let quarter = (now - start).as_millis() * 4 / duration.as_millis();
-            gone[usize::try_from(quarter).expect("it is small")] += due;
+            gone[usize::try_from(quarter).expect("a small index")] += due;
             left -= due;
         }
         gone
     }
 
     #[test]
-    fn clients_go_evenly_however_many_there_are() {
+    fn disconnects_are_spread_evenly_for_any_number_of_clients() {
         for (count, seconds) in [(4, 300), (50, 4), (200, 300), (6_000, 4), (1_000_000, 600)] {
             let gone = quarters(count, Duration::from_secs(seconds));
             let even = count / 4;
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn without_time_all_go_at_once() {
+    fn a_zero_duration_disconnects_all_clients_at_once() {
         let mut pace = Pace::new(Duration::ZERO);
         assert_eq!(pace.due(pace.next, 70), 70);
         assert!(pace.is_over(pace.next));

@@ -1,88 +1,88 @@
-//! What can keep a broker node from starting.
+//! Errors that prevent a broker node from starting.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Why the node does not start, with what to do about it.
+/// Why the node cannot start. The messages include a remedy where there is one.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A value of the configuration that cannot be used.
+    /// A configuration value is invalid.
     #[error("{origin}: {key} = {value:?}: {problem}")]
     Config {
-        /// The file, flag or environment variable that holds it.
+        /// The source of the value: a file, the command line or the environment.
         origin: String,
-        /// The key, as it stands there.
+        /// The key, as spelled in that source.
         key: String,
-        /// The value, shortened; secrets are not shown.
+        /// The value, truncated. Secrets are redacted.
         value: String,
-        /// What is wrong, and what is expected.
+        /// The problem, and the expected form of the value.
         problem: String,
     },
-    /// The configuration file as a whole.
+    /// The configuration file is unreadable or invalid.
     #[error("configuration file {}: {problem}", path.display())]
     ConfigFile {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with the file.
         problem: String,
     },
-    /// The configuration lacks something.
+    /// The configuration is incomplete or inconsistent.
     #[error("configuration: {0}")]
     Incomplete(String),
-    /// The command line; the text is complete, with usage.
+    /// The command line is invalid, or requests help. The message includes the usage.
     #[error(transparent)]
     CommandLine(#[from] clap::Error),
-    /// A file that is named in the configuration.
+    /// A file or directory in the configuration cannot be accessed.
     #[error("{what} {}", path.display())]
     File {
-        /// What it should hold.
+        /// The purpose of the file.
         what: &'static str,
-        /// Where it is.
+        /// The path of the file.
         path: PathBuf,
-        /// The operating system's word.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// A certificate or key that cannot be used.
+    /// A certificate or key is unusable.
     #[error("{what}: {problem}")]
     Certificate {
-        /// Which one.
+        /// A description of the certificate or key.
         what: String,
-        /// What is wrong with it.
+        /// The problem with it.
         problem: String,
     },
-    /// Something of the control plane's client: an address, a token, a certificate.
+    /// The control plane client rejected an address, token or certificate.
     #[error(transparent)]
     Proto(#[from] revoq_proto::Error),
     /// The control plane refused to let this node join.
-    #[error("the control plane refused the join token: {0}; make a new one with `revoqctl cluster join`")]
+    #[error("the control plane refused the join token: {0}; create a new one with `revoqctl cluster join`")]
     Join(String),
-    /// The same for a node that showed a secret.
+    /// The control plane refused the node's `join_secret`.
     #[error(
-        "the control plane does not let this node join: {0}; `join_secret` must be the replicas' `broker_secret`"
+        "the control plane refused this node: {0}; `join_secret` must match the replicas' `broker_secret`"
     )]
     Uninvited(String),
     /// The cluster has removed this node.
     #[error(
-        "this node is no member of the cluster: start it again, and it joins if its token or secret is valid"
+        "this node is no longer a member of the cluster; restart it with a valid token or secret to rejoin"
     )]
     Removed,
-    /// A listener.
+    /// A listener cannot be opened.
     #[error("cannot listen on {address} for {what}")]
     Listen {
-        /// What for.
+        /// The purpose of the listener.
         what: &'static str,
-        /// Where.
+        /// The configured address.
         address: SocketAddr,
-        /// The operating system's word.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
     /// The TLS library refused its configuration.
     #[error("TLS configuration")]
     Tls(#[from] rustls::Error),
-    /// A thread or a runtime could not be made.
+    /// A thread or runtime could not be created.
     #[error("cannot start the thread {0}")]
     Thread(&'static str, #[source] std::io::Error),
 }

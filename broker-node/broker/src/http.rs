@@ -1,4 +1,4 @@
-//! Health and metrics, on a listener of their own.
+//! The HTTP listener for health checks and metrics.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::node::Node;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Serves until `stop`.
+/// Serves requests until `stop` is cancelled.
 pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) {
     let refused = node.metrics.limits.descriptors.clone();
     let router = Router::new()
@@ -35,7 +35,8 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>, stop: Cancella
     }
 }
 
-/// The same for a node that is no member yet, until `stop`: it lives, and is not ready.
+/// Serves health checks while the node is joining, until `stop` is cancelled. The node is live, but not
+/// ready.
 pub(crate) async fn serve_joining(listener: TcpListener, stop: CancellationToken) {
     let ready = || async {
         (StatusCode::SERVICE_UNAVAILABLE, "not ready: the node has not joined the cluster yet\n")
@@ -48,7 +49,8 @@ pub(crate) async fn serve_joining(listener: TcpListener, stop: CancellationToken
 }
 
 /// Responds with 200 while new sessions are served, and otherwise with 503 and the reason. An outage of the
-/// message log is reported on a second line. It affects all nodes alike, so it does not change the status code.
+/// message log is reported on a second line. It affects all nodes alike, so it does not change the status
+/// code.
 async fn ready(State(node): State<Arc<Node>>) -> impl IntoResponse {
     let outage = node.shard.outage().map(|outage| outage + "\n").unwrap_or_default();
     match node.unready() {

@@ -1,18 +1,19 @@
-//! The broker node: what faces devices. It issues no certificates, needs no disk, and holds nothing that may not be lost.
+//! The broker node, which serves MQTT clients. It issues no certificates, needs no disk, and holds no state
+//! that must survive a crash.
 //!
 //! ```text
 //!             control plane ── events, grants ──▶ watch driver (thread of its own)
 //!                   ▲                                │ 1. view  2. sweep  3. acknowledge  4. wake
-//!     look-ups,     │                                ▼
+//!     lookups,      │                                ▼
 //!     certificate   │        ┌── access: view, lease, registry; messages: sessions, router ───┐
 //!                   │        │                                                                │
 //!   device ── TLS ──┴─▶ listener ─▶ connection task: handshake, CONNECT, register, decide, claim, run, close
 //! ```
 //!
-//! The order of two pairs of steps carries the guarantee. A connection is *registered, then decided*; an event is
-//! *applied to the view, then swept for*. Whichever comes first, one of the two sees the other. The gate of a
-//! connection is looked at before each packet in and each write out, so what is shut lets nothing through, however
-//! long closing takes.
+//! The revocation guarantee depends on two orderings. A connection is *registered, then evaluated against the
+//! view*. An event is *applied to the view, then the registry is swept*. However they interleave, either the
+//! verdict includes the event or the sweep finds the connection. A connection's gate is checked before each
+//! inbound packet and each write, so nothing passes a shut gate, however long closing takes.
 
 mod access;
 mod broker;

@@ -7,7 +7,7 @@ use revoq_broker::{Broker, Config, Error};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Cheaper than the system's for many small allocations that live and die on different threads.
+/// Faster than the system allocator for many small allocations that are freed on another thread.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -44,11 +44,11 @@ fn main() -> ExitCode {
 fn run(config: Config) -> anyhow::Result<()> {
     let threads = match config.worker_threads {
         Some(threads) => threads,
-        // One is left to the kernel, whose part is as large as ours, and to the thread that shuts gates.
+        // Leave one CPU for the kernel, which needs as much time as the workers, and for the watch thread.
         None => available_parallelism()?.get().saturating_sub(1).max(1),
     };
     let mut runtime = match threads {
-        // Nothing is shared between threads, and none has to be woken.
+        // A single-threaded runtime avoids synchronization and cross-thread wakeups.
         1 => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };

@@ -1,4 +1,4 @@
-//! What `/metrics` shows, as handles: nothing is looked up where it is counted.
+//! The metrics that `/metrics` exports. Each is a handle, so updating it needs no lookup.
 
 use std::sync::atomic::AtomicU64;
 
@@ -19,7 +19,7 @@ pub(crate) type Level = Gauge<u64, AtomicU64>;
 /// Every metric of the node.
 pub(crate) struct Metrics {
     registry: Registry,
-    /// Sockets that are open, whatever their state.
+    /// Open sockets, in any state.
     pub(crate) connections: Level,
     pub(crate) sessions: Level,
     pub(crate) data_streams: Level,
@@ -43,20 +43,20 @@ pub(crate) struct Metrics {
     pub(crate) admitted: Counter,
     pub(crate) refused: Counter,
     pub(crate) cuts: Cuts,
-    /// Sockets that did not close by themselves and were reset.
+    /// Sockets that were reset because they did not close in time.
     pub(crate) resets: Counter,
-    /// From the receipt of an event to its last gate.
+    /// The time from receiving an event to shutting the last affected gate.
     pub(crate) gate_seconds: Histogram,
-    /// Of one client's share of a message.
+    /// Delivered messages, counted once per recipient.
     pub(crate) delivered: Counter,
     pub(crate) published: Counter,
     pub(crate) dropped: Counter,
-    /// Waited longer than they may.
+    /// Messages that expired while queued.
     pub(crate) expired: Counter,
-    /// Larger than the client takes.
+    /// Messages that exceeded the client's Maximum Packet Size.
     pub(crate) oversized: Counter,
     pub(crate) sessions_resumed: Counter,
-    /// Of clients that did not come back in time.
+    /// Sessions that expired while their clients were offline.
     pub(crate) sessions_expired: Counter,
     pub(crate) watch_streams: Counter,
     pub(crate) pauses: Counter,
@@ -69,7 +69,7 @@ pub(crate) struct Metrics {
     dropped_wills: Counters,
 }
 
-/// Counts one in a level for as long as it lives.
+/// Increments a gauge, and decrements it when dropped.
 pub(crate) struct Counted(Level);
 
 impl Counted {
@@ -85,40 +85,40 @@ impl Drop for Counted {
     }
 }
 
-/// Handshakes by what became of them.
+/// Handshakes by result.
 pub(crate) struct Handshakes {
     pub(crate) full: Counter,
     pub(crate) resumed: Counter,
     pub(crate) failed: Counter,
     pub(crate) timed_out: Counter,
     pub(crate) not_tls: Counter,
-    /// HTTP that asks for no WebSocket, or for one that is not served.
+    /// HTTP requests that are not a WebSocket upgrade, or whose upgrade was rejected.
     pub(crate) no_websocket: Counter,
-    /// No header of the PROXY protocol, or a wrong one.
+    /// A missing or invalid PROXY protocol header.
     pub(crate) no_proxy_header: Counter,
-    /// Over QUIC, which does not tell whether they were full or resumed.
+    /// QUIC handshakes, for which the node cannot tell whether they were full or resumed.
     pub(crate) quic: Counter,
 }
 
-/// Exchanges of enhanced authentication by what became of them.
+/// Password, token and SCRAM authentications by result.
 pub(crate) struct Authentications {
-    /// The client proved to know its password.
+    /// The client proved that it knows its password.
     pub(crate) proven: Counter,
     /// The proof was wrong, or there is no such username.
     pub(crate) wrong: Counter,
-    /// A message that the mechanism does not know.
+    /// The client sent a malformed SCRAM message.
     pub(crate) malformed: Counter,
-    /// The control plane could not be asked for the password.
+    /// The lookup in the control plane failed.
     pub(crate) no_answer: Counter,
-    /// A username of CONNECT that has no password and is no token.
+    /// The User Name in CONNECT has no password and is not a token.
     pub(crate) unknown: Counter,
 }
 
-/// What policies deny.
+/// Policy denials by action.
 pub(crate) struct Denials {
     pub(crate) connect: Counter,
     pub(crate) publish: Counter,
-    /// Of single filters.
+    /// Counted per topic filter.
     pub(crate) subscribe: Counter,
 }
 
@@ -126,9 +126,9 @@ pub(crate) struct Denials {
 pub(crate) struct Mesh {
     pub(crate) links: Level,
     pub(crate) frames: Counter,
-    /// What the other node has not acknowledged: messages, and what else is told, ...
+    /// Messages and subscription updates that other nodes have not acknowledged.
     pub(crate) queued: Level,
-    /// ... and their bytes.
+    /// The size of the unacknowledged items, in bytes.
     pub(crate) queued_bytes: Level,
     pub(crate) resent: Counter,
     /// By QoS.
@@ -142,7 +142,7 @@ pub(crate) struct MessageLog {
     pub(crate) withheld: Level,
 }
 
-/// Refusals by the limit that made them.
+/// Counts how often each limit was hit.
 pub(crate) struct Limits {
     pub(crate) connections: Counter,
     pub(crate) connections_per_address: Counter,
@@ -155,12 +155,12 @@ pub(crate) struct Limits {
     pub(crate) outbound: Counter,
     pub(crate) descriptors: Counter,
     pub(crate) filters: Counter,
-    /// Times that a client was not read for a while.
+    /// Times that reading from a client was paused.
     pub(crate) publish_rate: Counter,
     pub(crate) retained: Counter,
-    /// Messages for a client that is away.
+    /// Messages for offline clients.
     pub(crate) queued: Counter,
-    /// Sessions of clients that are away.
+    /// Sessions of offline clients.
     pub(crate) sessions: Counter,
     pub(crate) usage: Counter,
     /// Messages that the message log refused because its storage is full.
@@ -169,7 +169,7 @@ pub(crate) struct Limits {
     pub(crate) log_message_size: Counter,
 }
 
-/// Registers one family and hands out the counter of each label.
+/// A family of counters with one label.
 struct Counters {
     family: Family<Label, Counter>,
     label: &'static str,
@@ -210,59 +210,59 @@ impl Metrics {
         let gate_seconds = Histogram::new(exponential_buckets(0.00001, 2.0, 20));
         b.0.register(
             "gate_seconds",
-            "From the receipt of an event to its last gate shut",
+            "Time from receiving a change to cutting the last affected session",
             gate_seconds.clone(),
         );
-        let cuts = b.counters("gates_shut", "Live sessions whose gate was shut", "cause");
+        let cuts = b.counters("gates_shut", "Live sessions ended by the node, by cause", "cause");
         let handshakes = b.counters("handshakes", "Handshakes by result", "result");
-        let authentications = b.counters("authentications", "Passwords and tokens by result", "result");
+        let authentications = b.counters("authentications", "Password and token checks by result", "result");
         let faults =
-            b.counters("session_faults", "Sessions that a fault or a limit ended, by reason code", "reason");
+            b.counters("session_faults", "Sessions ended by a protocol error or limit, by reason", "reason");
         let handshake_failures =
             b.counters("handshake_failures", "TLS handshakes that failed, by cause", "cause");
-        let limits = b.counters("limit_refusals", "What a limit refused", "limit");
-        let denials = b.counters("policy_denials", "What policies denied", "action");
+        let limits = b.counters("limit_refusals", "Times that a limit was hit", "limit");
+        let denials = b.counters("policy_denials", "Actions denied by a policy", "action");
         let mesh = Mesh::new(&mut b);
         Metrics {
             connections: b.level("connections", "Open connections"),
             sessions: b.level("sessions", "Registered sessions"),
-            data_streams: b.level("data_streams", "Data streams of MQTT over QUIC that are open"),
-            view_revision: b.level("view_revision", "Revision of the view of credentials"),
-            denied: b.level("denied_certificates", "Credentials in the denied set"),
-            client_ids: b.level("client_ids", "Client ids that are held"),
-            sessions_away: b.level("sessions_away", "Sessions that are kept while their clients are away"),
-            followers: b.level("followers", "Administrators who follow what clients of this node publish"),
+            data_streams: b.level("data_streams", "Open QUIC data streams"),
+            view_revision: b.level("view_revision", "Latest credential revision that the node has applied"),
+            denied: b.level("denied_certificates", "Credentials that the node denies"),
+            client_ids: b.level("client_ids", "Client identifiers in use"),
+            sessions_away: b.level("sessions_away", "Persistent sessions of offline clients on this node"),
+            followers: b.level("followers", "Administrators following messages published on this node"),
             outbound_bytes: b.level("outbound_bytes", "Memory of the messages queued for connected clients"),
-            queued_bytes: b.level("queued_bytes", "Bytes of messages that wait for clients that are away"),
+            queued_bytes: b.level("queued_bytes", "Bytes of messages queued for offline clients"),
             connect_rate_addresses: b
-                .level("connect_rate_addresses", "Addresses whose connect rate is remembered"),
-            lookups_cached: b.level("lookups_cached", "Look-ups of certificates and passwords that are kept"),
-            identities_cached: b.level("identities_cached", "Verified leaves that are kept"),
+                .level("connect_rate_addresses", "Addresses tracked for connection rate limiting"),
+            lookups_cached: b.level("lookups_cached", "Cached results of credential lookups"),
+            identities_cached: b.level("identities_cached", "Verified client certificates in the cache"),
             retained_messages: b.level("retained_messages", "Retained messages"),
-            retained_bytes: b.level("retained_bytes", "Bytes of topic, properties and payload of those"),
-            lease_left_ms: b.level("lease_left_milliseconds", "Milliseconds for which the view is fresh"),
+            retained_bytes: b.level("retained_bytes", "Total size of retained messages, in bytes"),
+            lease_left_ms: b.level("lease_left_milliseconds", "Time remaining on the node's lease"),
             clock_skew: b.level("clock_skew_seconds", "Distance between this node's clock and cluster time"),
-            ready: b.level("ready", "1 while the node is ready: its view is fresh, and it does not drain"),
+            ready: b.level("ready", "1 while the node is ready, that is, while /readyz returns 200"),
             handshakes: Handshakes::new(&handshakes),
             authentications: Authentications::new(&authentications),
-            admitted: b.counter("admitted", "Clients let in"),
+            admitted: b.counter("admitted", "Clients accepted"),
             refused: b.counter("refused", "Clients refused in CONNACK"),
             cuts: Cuts::new(|why| cuts.of(why)),
             resets: b.counter("resets", "Connections reset because they did not close in time"),
             gate_seconds,
             delivered: b.counter("delivered_messages", "Messages delivered, counted once per recipient"),
-            published: b.counter("published_messages", "Messages taken from clients"),
+            published: b.counter("published_messages", "Messages received from clients"),
             dropped: b.counter("dropped_messages", "QoS 0 messages dropped because a client was too slow"),
             expired: b
-                .counter("expired_messages", "Messages whose expiry interval ran out while they waited"),
-            oversized: b.counter("oversized_messages", "Messages larger than their client takes"),
-            sessions_resumed: b.counter("sessions_resumed", "Sessions that went on with another connection"),
+                .counter("expired_messages", "Queued messages whose Message Expiry Interval elapsed"),
+            oversized: b.counter("oversized_messages", "Messages above the client's Maximum Packet Size"),
+            sessions_resumed: b.counter("sessions_resumed", "Sessions resumed on a new connection"),
             sessions_expired: b.counter(
                 "sessions_expired",
-                "Sessions whose expiry interval ran out while their clients were away",
+                "Sessions that expired while their clients were offline",
             ),
-            watch_streams: b.counter("watch_streams", "Watch streams opened"),
-            pauses: b.counter("pauses", "Pauses of this machine that the control plane's clock showed"),
+            watch_streams: b.counter("watch_streams", "Watch streams opened to the control plane"),
+            pauses: b.counter("pauses", "Machine pauses detected through the control plane's clock"),
             denials: Denials::new(&denials),
             mesh,
             log: MessageLog::new(&mut b),
@@ -274,22 +274,23 @@ impl Metrics {
         }
     }
 
-    /// Sessions that ended with this reason code because of a fault, or of a limit of the protocol.
+    /// Returns the counter of sessions that a protocol error or limit ended with this reason code.
     pub(crate) fn faults(&self, reason: ReasonCode) -> Counter {
         self.faults.of(reason.name())
     }
 
-    /// TLS handshakes that failed for this cause; the log says more of some.
+    /// Returns the counter of TLS handshakes that failed for this cause. The log has details for some of
+    /// them.
     pub(crate) fn handshake_failures(&self, cause: &'static str) -> Counter {
         self.handshake_failures.of(cause)
     }
 
-    /// Wills that were not authorized when they fired.
+    /// Returns the counter of wills that were not authorized when they were due.
     pub(crate) fn dropped_wills(&self, denial: WillDenial) -> Counter {
         self.dropped_wills.of(denial.name())
     }
 
-    /// The text format of OpenMetrics.
+    /// Encodes all metrics in the OpenMetrics text format.
     pub(crate) fn encode(&self) -> String {
         let mut text = String::new();
         // Writing to a string cannot fail.
@@ -300,7 +301,7 @@ impl Metrics {
 
 /// Every cause is exported from the start, at zero.
 fn dropped_wills(b: &mut Builder) -> Counters {
-    let counters = b.counters("dropped_wills", "Wills that were not authorized when they fired", "cause");
+    let counters = b.counters("dropped_wills", "Wills that were not authorized when they were due", "cause");
     for denial in WillDenial::ALL {
         counters.of(denial.name());
     }
@@ -351,9 +352,9 @@ impl Mesh {
         Mesh {
             links: b.level("mesh_links", "Open links to other broker nodes"),
             frames: b.counter("mesh_frames", "Batches sent to other broker nodes"),
-            queued: b.level("mesh_queued_items", "What other broker nodes have not acknowledged yet"),
-            queued_bytes: b.level("mesh_queued_bytes", "Bytes of that"),
-            resent: b.counter("mesh_resent_items", "What was sent again after a link was cut"),
+            queued: b.level("mesh_queued_items", "Items not yet acknowledged by other broker nodes"),
+            queued_bytes: b.level("mesh_queued_bytes", "Bytes not yet acknowledged by other broker nodes"),
+            resent: b.counter("mesh_resent_items", "Items resent to a broker node after a link broke"),
             lost: ["0", "1", "2"].map(|qos| lost.of(qos)),
         }
     }
@@ -403,7 +404,7 @@ mod tests {
     use crate::access::Shut;
 
     #[test]
-    fn everything_is_encoded() {
+    fn counters_and_histograms_are_encoded() {
         let metrics = Metrics::new();
         metrics.cuts.of(Shut::Denied).inc();
         metrics.limits.handshakes.inc();

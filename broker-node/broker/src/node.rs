@@ -1,4 +1,4 @@
-//! Puts the parts of a broker node together.
+//! Assembles the components of a broker node.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::transport::tls::{ServerCertificate, Setup, Tickets, Trust, Verifier, provider};
 use crate::transport::{Handshake, Slots};
 
-/// The parts of a broker node. Whatever they know is in memory, and all of it may be lost.
+/// The components of a broker node. All their state is in memory, and may be lost.
 pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) name: String,
@@ -35,20 +35,20 @@ pub(crate) struct Node {
     pub(crate) server: Arc<Server>,
     pub(crate) trust: Arc<Trust>,
     pub(crate) tickets: Arc<Tickets>,
-    /// Absent where no listener needs it.
+    /// `None` if no listener needs a server certificate.
     pub(crate) certificate: Option<Arc<ServerCertificate>>,
-    /// Listeners that do not take clients yet.
+    /// The number of listeners that do not accept clients yet.
     pub(crate) unopened: Arc<AtomicUsize>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// What a node is made of at its start.
+/// The parameters for creating a node.
 pub(crate) struct Parts {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     pub(crate) limits: Limits,
     pub(crate) shared_strategy: Strategy,
-    /// For look-ups.
+    /// The channel for lookups and the message log.
     pub(crate) channel: ControlChannel,
     pub(crate) certificate: Option<Arc<ServerCertificate>>,
 }
@@ -124,7 +124,7 @@ impl Node {
         }
     }
 
-    /// What TLS listeners have in common; `None` where there are none.
+    /// Returns the setup that all TLS listeners share, or `None` if there are none.
     pub(crate) fn tls(&self, record_size_max: Option<usize>) -> Option<Setup> {
         let certificate = self.certificate.clone()?;
         let algorithms = provider().signature_verification_algorithms;
@@ -132,18 +132,18 @@ impl Node {
         Some(Setup { verifier, tickets: self.tickets.clone(), certificate, record_size_max })
     }
 
-    /// What opens the sockets of this configuration.
+    /// Creates the listeners, which then serve the bound sockets.
     pub(crate) fn listeners(&self, config: &Config, quic_secret: quic::Secret) -> Result<Listeners, Error> {
         let tls = self.tls(config.tls_record_size_max);
         Listeners::new(config, self.server.clone(), tls, self.unopened.clone(), quic_secret)
     }
 
-    /// Why `/readyz` says no; `None` when the node is ready.
+    /// Returns the reason that `/readyz` reports, or `None` if the node is ready.
     pub(crate) fn unready(&self) -> Option<&'static str> {
         self.unable().or_else(|| self.access.orders.is_drained().then_some(DRAINED))
     }
 
-    /// Why the node could serve nobody, also if it were not drained.
+    /// Returns why the node is not ready, ignoring whether it is drained.
     pub(crate) fn unable(&self) -> Option<&'static str> {
         if let Some(why) = self.access.unready() {
             return Some(why);
@@ -154,7 +154,7 @@ impl Node {
         (self.unopened.load(Ordering::SeqCst) > 0).then_some("a listener is not open yet")
     }
 
-    /// Brings the metrics that are levels up to date.
+    /// Updates the gauges.
     pub(crate) fn measure(&self) {
         let (access, metrics) = (&self.access, &self.metrics);
         let view = access.view.load();
@@ -181,12 +181,12 @@ impl Node {
     }
 }
 
-/// Threads that check passwords: half as many as there are processors.
+/// Returns the number of password verifier threads: half the CPU count, rounded up.
 fn proof_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
 
-/// Some limits of sessions are those of all packets and connections.
+/// Builds the session configuration, filling in the limits that are set for the whole node.
 fn session_config(limits: &Limits) -> revoq_session::Config {
     revoq_session::Config {
         packet_size_max: limits.packet_size_max,
@@ -196,7 +196,7 @@ fn session_config(limits: &Limits) -> revoq_session::Config {
     }
 }
 
-/// Of each tenant in memory.
+/// Returns a factory for each tenant's in-memory store of retained messages.
 fn new_retained(limits: &Limits) -> NewStore {
     let limits = limits.clone();
     Box::new(move |_| Box::new(retained::MemoryStore::new(&limits)))
@@ -213,27 +213,27 @@ pub(crate) mod tests {
     use super::*;
     use crate::transport::tls::tests::certificates::self_signed_ca;
 
-    /// It is bound and does not listen: whoever connects is refused.
+    /// A socket that is bound but not listening, so that connections to it are refused.
     static CONTROL_PLANE: LazyLock<Socket> = LazyLock::new(|| {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
         socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).expect("a free port");
         socket
     });
 
-    /// A node without a view, whose look-ups fail.
+    /// Creates a node without a view, whose lookups fail.
     pub(crate) fn alone(
         limits: Limits,
         shared_strategy: Strategy,
         certificate: Arc<ServerCertificate>,
     ) -> Arc<Node> {
         let address = CONTROL_PLANE.local_addr().ok().and_then(|address| address.as_socket());
-        let address = address.expect("it is bound").to_string();
+        let address = address.expect("a bound socket").to_string();
         let channel =
             ControlChannel::new(&[address], &Tls::anonymous(&self_signed_ca().der), Options::default());
         served_by(channel.expect("an address"), limits, shared_strategy, certificate)
     }
 
-    /// A node without a view.
+    /// Creates a node without a view that uses `channel` as its control plane.
     pub(crate) fn served_by(
         channel: ControlChannel,
         limits: Limits,

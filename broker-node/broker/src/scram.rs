@@ -1,14 +1,14 @@
-//! SCRAM-SHA-256, the server's side (RFC 5802, RFC 7677), without channel binding: messages in, messages out.
+//! The server side of SCRAM-SHA-256 (RFC 5802, RFC 7677), without channel binding. It performs no I/O.
 //!
 //! ```text
 //!   client                                   server
-//!     n,,n=pump,r=abc                ──▶       ClientFirst::parse
-//!     r=abcXYZ,s=…,i=10000           ◀──       Exchange::challenge
-//!     c=biws,r=abcXYZ,p=…            ──▶       Exchange::verify
+//!     n,,n=pump,r=abc                ──▶       ClientFirstMessage::parse
+//!     r=abcXYZ,s=…,i=10000           ◀──       ScramExchange::challenge
+//!     c=biws,r=abcXYZ,p=…            ──▶       ScramExchange::verify
 //!     v=…                            ◀──
 //! ```
 //!
-//! The server neither sees the password nor anything that it could log in with elsewhere.
+//! The server never sees the password, or anything with which it could log in elsewhere.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -17,28 +17,28 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
-/// The name among SASL mechanisms, and thus the Authentication Method.
+/// The SASL mechanism name, which is also the MQTT Authentication Method.
 pub(crate) const METHOD: &str = "SCRAM-SHA-256";
-/// Bytes of a message of a client: more than the longest username and nonce need.
+/// The maximum size of a client message, in bytes. It fits the longest username and nonce.
 const MESSAGE_BYTES_MAX: usize = 2_048;
-/// Bytes of a client's nonce.
+/// The maximum size of a client's nonce, in bytes.
 const NONCE_BYTES_MAX: usize = 256;
 const KEY_BYTES: usize = 32;
 
 /// The client's first message.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ClientFirst<'a> {
-    /// `n,,` or the like, which its last message repeats.
+    /// The GS2 header, such as `n,,`, which the client's final message repeats.
     gs2_header: &'a str,
-    /// What follows.
+    /// The rest of the message: `client-first-message-bare`.
     bare: &'a str,
     pub(crate) username: String,
     nonce: &'a str,
 }
 
 impl<'a> ClientFirst<'a> {
-    /// `None`: it is malformed, or asks for channel binding, for somebody else's rights, or for an extension that this
-    /// server does not know.
+    /// Returns `None` if the message is malformed, or requests channel binding, another user's authorization
+    /// identity or a mandatory extension.
     pub(crate) fn parse(message: &'a [u8]) -> Option<ClientFirst<'a>> {
         let message = text(message)?;
         let (flag, rest) = message.split_once(',')?;
@@ -71,7 +71,7 @@ fn text(message: &[u8]) -> Option<&str> {
     (message.len() <= MESSAGE_BYTES_MAX && !text.contains('\0')).then_some(text)
 }
 
-/// A name in which `=2C` stands for a comma and `=3D` for an equals sign.
+/// Decodes a `saslname`, in which `=2C` is a comma and `=3D` is an equals sign.
 fn saslname(encoded: &str) -> Option<String> {
     let mut parts = encoded.split('=');
     let mut name = parts.next()?.to_owned();
@@ -87,23 +87,23 @@ fn saslname(encoded: &str) -> Option<String> {
     (!name.is_empty()).then_some(name)
 }
 
-/// `x=…`, as optional extensions are, which are passed over.
+/// Returns whether the text has the form `x=…` of an optional extension. Such extensions are ignored.
 fn is_attribute(text: &str) -> bool {
     matches!(text.as_bytes(), [letter, b'=', _, ..] if letter.is_ascii_alphabetic())
 }
 
-/// An exchange whose challenge is sent.
+/// An exchange that is waiting for the client's final message.
 #[derive(Debug)]
 pub(crate) struct Exchange {
-    /// What `c=` and `r=` of the client's last message must be.
+    /// The expected `c=` and `r=` attributes of the client's final message.
     expected: String,
-    /// The messages so far, as they are signed.
+    /// The messages so far, which form the signed `AuthMessage`.
     messages: String,
 }
 
 impl Exchange {
-    /// The challenge: by which salt and how many iterations the password is to be hashed. `nonce` is ours, of characters
-    /// of Base64, never used twice.
+    /// Builds the server's first message, with the salt and iteration count for hashing the password. `nonce`
+    /// is the server's nonce. It must consist of Base64 characters, and must never be reused.
     pub(crate) fn challenge(
         first: &ClientFirst<'_>,
         nonce: &str,
@@ -117,8 +117,8 @@ impl Exchange {
         (Exchange { expected, messages }, Bytes::from(challenge))
     }
 
-    /// Takes the client's last message. The server's last one, with its own proof, if the client's is right; `None` if
-    /// the message is malformed or the proof is wrong.
+    /// Verifies the client's final message, and returns the server's final message with its signature.
+    /// Returns `None` if the message is malformed or the proof is wrong.
     pub(crate) fn verify(
         mut self,
         message: &[u8],
@@ -145,7 +145,7 @@ impl Exchange {
 mod tests {
     use super::*;
 
-    /// The example of RFC 7677 section 3: password `pencil`.
+    /// The example from RFC 7677 section 3, with the password `pencil`.
     const FIRST: &[u8] = b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO";
     const NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
     const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";
@@ -161,7 +161,7 @@ mod tests {
     }
 
     fn verify(last: &str) -> Option<Bytes> {
-        let first = ClientFirst::parse(FIRST).expect("sound");
+        let first = ClientFirst::parse(FIRST).expect("a valid message");
         assert_eq!(first.username, "user");
         let salt = STANDARD.decode(SALT).expect("Base64");
         let (exchange, challenge) = Exchange::challenge(&first, NONCE, &salt, 4_096);
@@ -172,31 +172,31 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_rfc_7677() {
+    fn the_rfc_7677_example_is_verified() {
         assert_eq!(verify(LAST).expect("the proof is right"), SIGNATURE);
     }
 
     #[test]
-    fn last_messages_that_prove_nothing() {
+    fn invalid_final_messages_are_rejected() {
         for (what, last) in [
             ("another proof", LAST.replace("dHzb", "dHzc")),
             ("another nonce", LAST.replace("r=rOpr", "r=rOps")),
             ("a shorter nonce", LAST.replace("$k0,", "$k,")),
             ("another binding", LAST.replace("biws", "eSws")),
-            ("no proof", LAST.split_once(",p=").expect("there is one").0.to_owned()),
-            ("a proof of no length", "c=biws,r=x,p=".to_owned()),
-            ("a proof that is no Base64", LAST.replace("dHzb", "d?zb")),
+            ("no proof", LAST.split_once(",p=").expect("a proof").0.to_owned()),
+            ("an empty proof", "c=biws,r=x,p=".to_owned()),
+            ("a proof that is not Base64", LAST.replace("dHzb", "d?zb")),
             ("a longer proof", format!("{LAST}AAAA")),
             ("an extension without a name", LAST.replace(",p=", ",oops,p=")),
             ("an extension that was not signed", LAST.replace(",p=", ",x=y,p=")),
-            ("nothing", String::new()),
+            ("an empty message", String::new()),
         ] {
             assert_eq!(verify(&last), None, "{what}");
         }
     }
 
     #[test]
-    fn first_messages() {
+    fn only_valid_first_messages_are_parsed() {
         let username = |message: &str| ClientFirst::parse(message.as_bytes()).map(|first| first.username);
         for (message, name) in [
             ("n,,n=user,r=x", "user"),

@@ -1,4 +1,4 @@
-//! The gate of a connection: once shut, it lets nothing through either way.
+//! A connection's gate. Once it is shut, no packet passes in either direction.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::Waker;
@@ -13,27 +13,27 @@ use revoq_mqtt::ReasonCode;
 pub(crate) enum Shut {
     /// The credential, its device, authority or tenant was suspended, revoked or deleted.
     Denied = 1,
-    /// The certificate's notAfter has passed.
+    /// The certificate or token expired.
     Expired = 2,
     /// Client certificates became required, and this client has none.
     CertificateRequired = 3,
-    /// An administrator ended the session.
+    /// An administrator disconnected the session.
     Ordered = 4,
-    /// The view is older than lease and grace permit.
+    /// The node's lease and grace period expired, or the node was removed from the cluster.
     Lapsed = 5,
-    /// Another connection claimed the client id.
+    /// Another connection claimed the client identifier.
     TakenOver = 6,
-    /// The client did not take what it subscribed to.
+    /// The client did not keep up with its messages.
     TooSlow = 7,
     /// The node is shutting down.
     Draining = 8,
-    /// Clients without a credential became unwanted, and this one has none.
+    /// Anonymous clients are no longer allowed, and this client has no credential.
     CredentialRequired = 9,
-    /// A policy denies what the client does, or that it is connected.
+    /// A policy denies the connection, or an action of the client.
     Policy = 10,
-    /// The client's topics have other names now, those of its subscriptions too.
+    /// A topic map change affects the client's subscriptions.
     TopicMap = 11,
-    /// An administrator wants the client on another node.
+    /// An administrator drained the node or rebalanced sessions.
     Moved = 12,
     /// The message log was replaced by one that does not have the current state of the client's session.
     LogReplaced = 13,
@@ -56,12 +56,12 @@ impl Shut {
         Shut::LogReplaced,
     ];
 
-    /// Its place in [`Shut::ALL`].
+    /// Returns the index in [`DisconnectCause::ALL`].
     pub(crate) fn index(self) -> usize {
         self as usize - 1
     }
 
-    /// For DISCONNECT, MQTT 5.0 section 3.14.2.1.
+    /// Returns the reason code for DISCONNECT (MQTT 5.0 section 3.14.2.1).
     pub(crate) fn reason_code(self) -> ReasonCode {
         match self {
             Shut::Denied | Shut::Ordered | Shut::TopicMap => ReasonCode::AdministrativeAction,
@@ -75,7 +75,7 @@ impl Shut {
         }
     }
 
-    /// Did the credential end, so that the setting `will_on_cut` applies?
+    /// Returns whether the client's credential can no longer be relied on, so that `will_on_cut` applies.
     pub(crate) fn is_cut(self) -> bool {
         matches!(
             self,
@@ -87,7 +87,7 @@ impl Shut {
         )
     }
 
-    /// For logs and metrics.
+    /// Returns the name used in logs and metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Shut::Denied => "denied",
@@ -107,12 +107,12 @@ impl Shut {
     }
 }
 
-/// Counts live sessions whose gate was shut, by the reason.
+/// Counts the live sessions whose gate was shut, by cause.
 #[derive(Clone)]
 pub(crate) struct Cuts([Counter; Shut::ALL.len()]);
 
 impl Cuts {
-    /// With the counter that belongs to the name of each reason.
+    /// Creates the counters. `counter` returns the counter for the name of a cause.
     pub(crate) fn new(counter: impl Fn(&'static str) -> Counter) -> Cuts {
         Cuts(Shut::ALL.map(|why| counter(why.name())))
     }
@@ -122,19 +122,20 @@ impl Cuts {
     }
 }
 
-/// One atomic that only ever goes from open to shut, and the waker of the connection's task.
+/// An atomic state that never returns from shut to open, and the waker of the connection's task.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
-    /// Zero: open; else a [`Shut`].
+    /// Zero while open, and otherwise a [`DisconnectCause`].
     state: AtomicU8,
     waker: AtomicWaker,
 }
 
 impl Gate {
-    /// Shuts the gate; true if it was open. The task is not woken: a sweep shuts all gates before it wakes any task.
+    /// Shuts the gate, and returns whether it was open. The task is not woken, because a sweep shuts all
+    /// gates before it wakes any task.
     ///
-    /// After a take-over the client's last words are still handled. If its credential ends meanwhile, that becomes the
-    /// reason, and they are not.
+    /// After a takeover, the client's final packets are still processed. If its credential becomes invalid in
+    /// the meantime, that replaces the cause, and the packets are discarded.
     pub(crate) fn shut(&self, why: Shut) -> bool {
         let replace =
             |state| self.state.compare_exchange(state, why as u8, Ordering::SeqCst, Ordering::SeqCst).is_ok();
@@ -145,7 +146,7 @@ impl Gate {
         was_open
     }
 
-    /// Why it is shut; `None` while it is open.
+    /// Returns why the gate was shut, or `None` while it is open.
     #[inline]
     pub(crate) fn shut_by(&self) -> Option<Shut> {
         let state = self.state.load(Ordering::SeqCst);
@@ -160,7 +161,8 @@ impl Gate {
         self.state.load(Ordering::SeqCst) == 0
     }
 
-    /// The connection's task wants to be woken by what happens from now on. Register first, look then.
+    /// Registers the waker of the connection's task. Call this before checking the gate, or a wakeup can be
+    /// missed.
     #[inline]
     pub(crate) fn register(&self, waker: &Waker) {
         self.waker.register(waker);
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_shut_once_and_for_its_first_reason() {
+    fn the_first_cause_is_preserved() {
         let gate = Gate::default();
         assert!(gate.is_open() && gate.shut_by().is_none());
         assert!(gate.shut(Shut::Denied));
@@ -200,17 +202,17 @@ mod tests {
     }
 
     #[test]
-    fn a_credential_that_ends_after_a_take_over_becomes_the_reason() {
+    fn a_denial_after_a_takeover_replaces_the_cause() {
         for (why, expected) in [(Shut::Denied, Shut::Denied), (Shut::TooSlow, Shut::TakenOver)] {
             let gate = Gate::default();
             assert!(gate.shut(Shut::TakenOver));
-            assert!(!gate.shut(why), "it was shut already");
+            assert!(!gate.shut(why), "the gate was already shut");
             assert_eq!(gate.shut_by(), Some(expected));
         }
     }
 
     #[test]
-    fn every_reason_is_read_back() {
+    fn every_cause_round_trips() {
         for why in Shut::ALL {
             let gate = Gate::default();
             assert!(gate.shut(why));
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn waking_is_apart_from_shutting() {
+    fn shutting_does_not_wake_the_task() {
         let (gate, count) = (Gate::default(), Arc::new(Count::default()));
         gate.register(&count.clone().into());
         gate.shut(Shut::Ordered);
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_many_threads_shuts_it() {
+    fn exactly_one_thread_shuts_the_gate() {
         let gate = Gate::default();
         let won = AtomicUsize::new(0);
         std::thread::scope(|scope| {

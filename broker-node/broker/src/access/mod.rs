@@ -1,4 +1,4 @@
-//! Who may be served, and who is.
+//! Access control: decides which clients may be served, and tracks those that are connected.
 
 mod gate;
 mod lookup;
@@ -28,32 +28,32 @@ pub(crate) use registry::{Entry, NewEntry, Posted, Registered, Registry, Swept, 
 pub(crate) use rights::{Renewed, Rights};
 pub(crate) use usage::Usage;
 
-/// What clients are judged by, the view and its lease, and the connections that were let in by it.
+/// The view and its lease, by which clients are authorized, and the registry of their connections.
 pub(crate) struct Access {
-    /// Replaced by the watch driver alone, always before the registry is swept.
+    /// Only the watch driver replaces the view, and always before it sweeps the registry.
     pub(crate) view: Arc<ArcSwap<View>>,
-    /// For how long the view may be used.
+    /// How long the view may still be used.
     pub(crate) freshness: Freshness,
     pub(crate) registry: Arc<Registry>,
     pub(crate) lookups: LookUps,
     pub(crate) usage: Usage,
     pub(crate) proofs: Proofs,
     pub(crate) refusals: Arc<Refusals>,
-    /// What administrators ask of the node.
+    /// The current drain or rebalance command.
     pub(crate) orders: Orders,
     cuts: Cuts,
-    /// Cancelled when the node drains: connections that are not let in yet end at once.
+    /// Cancelled when the node drains. Connections that have not been accepted yet then close immediately.
     pub(crate) stopping: CancellationToken,
-    /// The node is about to drain: it serves, and says that clients had better go elsewhere.
+    /// The node is about to drain. It still serves clients, but reports that it is not ready.
     is_leaving: AtomicBool,
     /// The cluster removed this node.
     is_removed: AtomicBool,
-    /// How often the policies of some tenant have changed.
+    /// The number of times that any tenant's policies have changed.
     policy_changes: AtomicU64,
 }
 
 impl Access {
-    /// Without a view yet: nobody is let in.
+    /// Starts without a view, so all clients are rejected.
     pub(crate) fn new(lookups: LookUps, usage: Usage, proofs: Proofs, cuts: Cuts) -> Access {
         Access {
             view: Arc::new(ArcSwap::from_pointee(View::new())),
@@ -72,7 +72,7 @@ impl Access {
         }
     }
 
-    /// May a client be let in now, as far as the node and the age of its view are concerned?
+    /// Returns whether the node's state and the age of its view allow it to accept a new client.
     pub(crate) fn serves_new(&self, now: Now) -> bool {
         if self.stopping.is_cancelled() || self.is_removed.load(Ordering::SeqCst) || self.orders.is_drained()
         {
@@ -85,13 +85,14 @@ impl Access {
         }
     }
 
-    /// May packets no longer be handled?
+    /// Returns whether packets must no longer be processed, because the grace period has expired or the node
+    /// was removed.
     #[inline]
     pub(crate) fn is_lapsed(&self, now: Now) -> bool {
         self.freshness.permitted(now) == Permitted::Lapsed || self.is_removed.load(Ordering::SeqCst)
     }
 
-    /// Why clients had better go to another node; `None` while the view is fresh.
+    /// Returns why clients should use another node, or `None` if the view is fresh and the node is running.
     pub(crate) fn unready(&self) -> Option<&'static str> {
         if self.stopping.is_cancelled() || self.is_leaving.load(Ordering::Relaxed) {
             return Some("the node is shutting down");
@@ -101,31 +102,33 @@ impl Access {
         }
         match self.freshness.permitted(clock::now()) {
             Permitted::Never => Some("no view yet: the control plane has not granted a lease"),
-            Permitted::Stale => Some("the view is stale: the lease ran out, sessions live on the grace"),
-            Permitted::Lapsed => Some("the view is stale: lease and grace ran out, all sessions are closed"),
+            Permitted::Stale => Some("the view is stale: the lease expired, and the grace period is running"),
+            Permitted::Lapsed => Some("the view is stale: grace period expired, all sessions are closed"),
             Permitted::Fresh => None,
         }
     }
 
-    /// From here on every verdict is by this view. The sweep that follows finds the connections that asked before.
+    /// Installs the view that all later verdicts use. The sweep that follows finds the connections that were
+    /// evaluated against the previous view.
     pub(crate) fn publish(&self, view: View) {
         self.freshness.set_grace(view.settings().stale_grace);
         let has_new_policies = !view.shares_policies(&self.view.load());
         self.view.store(Arc::new(view));
         if has_new_policies {
-            // All that a change of policies does here: each client's rights are looked at when it does something.
+            // Nothing else is needed here: each client's rights are recomputed on its next action.
             self.policy_changes.fetch_add(1, Ordering::SeqCst);
         }
     }
 
-    /// How often policies have changed. Rights that were made after this number was read are by those in force, until it is
-    /// another one.
+    /// Returns the number of policy changes so far. Rights that were computed after reading this number are
+    /// current until it changes.
     #[inline]
     pub(crate) fn policy_changes(&self) -> u64 {
         self.policy_changes.load(Ordering::SeqCst)
     }
 
-    /// What a client may do, and the number of changes by which it is. `now` is of the boot clock.
+    /// Computes a client's rights, and returns them with the policy change count that they reflect. `now` is
+    /// boot time.
     pub(crate) async fn rights(
         &self,
         principal: &Principal,
@@ -142,14 +145,14 @@ impl Access {
         }
     }
 
-    /// Shuts the gates of those whom a change names and the current view denies. The caller acknowledges the change, then
-    /// calls [`Access::finish`].
+    /// Shuts the gates of the affected connections that the current view denies. The caller acknowledges the
+    /// change, then calls [`AccessControl::finish`].
     pub(crate) fn sweep(&self, affected: &[Affected]) -> Swept {
         let (view, now) = (self.view.load(), clock::now().millis());
         self.registry.sweep(affected, |principal| judge(&view, principal, now))
     }
 
-    /// Lets the tasks of swept connections close them.
+    /// Counts the swept sessions, and wakes their tasks to close the connections.
     pub(crate) fn finish(&self, swept: Swept) {
         for why in Shut::ALL {
             self.cuts.of(why).inc_by(swept.sessions_by(why));
@@ -157,7 +160,8 @@ impl Access {
         swept.wake();
     }
 
-    /// Closes every session: how many there were. New ones come back only through [`Access::serves_new`].
+    /// Closes every session, and returns how many there were. [`AccessControl::accepts_new_clients`] decides
+    /// whether clients may reconnect.
     pub(crate) fn shut_all(&self, why: Shut) -> u64 {
         let swept = self.registry.shut_all(why);
         let sessions = swept.sessions;
@@ -165,35 +169,36 @@ impl Access {
         sessions
     }
 
-    /// The node is not ready from now on. New clients are served still.
+    /// Marks the node as not ready. It still accepts new clients.
     pub(crate) fn leave(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Ends so many sessions, whose clients are to go to another node.
+    /// Disconnects up to `most` clients, so that they move to another node.
     pub(crate) fn send_away(&self, most: usize, why: Shut) {
         self.finish(self.registry.shut_some(most, why));
     }
 
-    /// The same for certain connections, as far as they are there.
+    /// Disconnects the given connections, if they are still open.
     pub(crate) fn send_these_away(&self, connections: &[u64], why: Shut) {
         self.finish(self.registry.shut_these(connections, why));
     }
 
-    /// No new sessions from now on, and an end to those that are.
+    /// Stops accepting clients and closes all sessions. Returns how many there were.
     pub(crate) fn drain(&self) -> u64 {
         self.stopping.cancel();
         self.shut_all(Shut::Draining)
     }
 
-    /// The cluster removed this node: whatever it knows is worth nothing from now on.
+    /// Closes all sessions after the cluster has removed this node, whose view can no longer be trusted.
     pub(crate) fn remove(&self) -> u64 {
         self.is_removed.store(true, Ordering::SeqCst);
         self.shut_all(Shut::Lapsed)
     }
 }
 
-/// The verdict on one principal, as the reason to shut its gate.
+/// Evaluates a principal against the view. Returns the cause for shutting its gate, or `None` if it is
+/// allowed.
 fn judge(view: &View, principal: &Principal, now: Millis) -> Option<Shut> {
     match view.verdict(principal, now) {
         Verdict::Allow => None,

@@ -1,25 +1,26 @@
-//! What administrators ask of the node itself: to give its clients to others.
+//! Administrators' commands that move this node's clients to other nodes: drain and rebalance.
 
 use std::time::Duration;
 
 use revoq_credentials::{Drained, Millis, Rebalance};
 use tokio::sync::watch;
 
-/// Why a node serves nobody new, for people.
+/// The message that explains why a drained node rejects clients.
 pub(crate) const DRAINED: &str = "the node is drained";
 
-/// What the node is to do with its clients.
+/// Tells the node whether to serve its clients or to move them to other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// To serve them.
+    /// Serve clients normally.
     Serve,
-    /// To serve nobody new, and to send all away within this time. Another order has another `since`.
+    /// Reject new clients, and disconnect all others within `duration`. `since` distinguishes one drain from
+    /// the next.
     Drain { since: Millis, duration: Duration },
-    /// To send away, within this time, as many as there are beyond `share`.
+    /// Disconnect the clients in excess of `share` within `duration`.
     Rebalance { share: usize, duration: Duration },
 }
 
-/// The order in force, for whoever carries it out.
+/// Holds the current command, and notifies the task that executes it.
 pub(crate) struct Orders(watch::Sender<Order>);
 
 impl Orders {
@@ -35,7 +36,7 @@ impl Orders {
         matches!(*self.0.borrow(), Order::Drain { .. })
     }
 
-    /// The node is drained, or `None`: it is not. What it carries out already it goes on with.
+    /// Starts a drain, or ends it if `drained` is `None`. Repeating the current drain does not restart it.
     pub(crate) fn set_drained(&self, drained: Option<&Drained>) {
         self.0.send_if_modified(|order| {
             let wanted = match drained {
@@ -49,7 +50,8 @@ impl Orders {
         });
     }
 
-    /// Takes the place of a rebalance that goes on. A drained node sends everybody away as it is.
+    /// Starts a rebalance, replacing any that is in progress. A drained node ignores it, because it
+    /// disconnects all clients anyway.
     pub(crate) fn rebalance(&self, wanted: Rebalance) {
         let share = usize::try_from(wanted.share).unwrap_or(usize::MAX);
         let duration = Duration::from_millis(wanted.duration_ms);
@@ -72,28 +74,28 @@ mod tests {
     }
 
     #[test]
-    fn a_drain_comes_before_a_rebalance_and_is_carried_out_once() {
+    fn a_drain_overrides_a_rebalance_and_runs_once() {
         let orders = Orders::new();
         let mut heard = orders.subscribe();
         let mut is_news = || {
-            std::mem::take(&mut heard.has_changed().expect("it lives")) && {
+            std::mem::take(&mut heard.has_changed().expect("the sender exists")) && {
                 heard.mark_unchanged();
                 true
             }
         };
         orders.set_drained(None);
-        assert!(!is_news(), "it serves already");
+        assert!(!is_news(), "the node is already serving");
         orders.rebalance(Rebalance { share: 1, duration_ms: 5 });
         assert!(is_news());
         orders.set_drained(None);
-        assert!(!is_news(), "the rebalance goes on");
+        assert!(!is_news(), "the rebalance continues");
         orders.set_drained(Some(&drained(1)));
         assert!(is_news() && orders.is_drained());
         orders.rebalance(Rebalance { share: 1, duration_ms: 5 });
         orders.set_drained(Some(&drained(1)));
         assert!(!is_news() && orders.is_drained());
         orders.set_drained(Some(&drained(2)));
-        assert!(is_news(), "another time to go");
+        assert!(is_news(), "a new drain starts");
         orders.set_drained(None);
         assert!(is_news() && !orders.is_drained());
     }

@@ -1,9 +1,9 @@
-//! Passwords of CONNECT are checked here, off the threads that serve connections: the hash of one takes about as long as a
-//! thousand messages.
+//! Verifies the passwords in CONNECT on separate threads, because hashing one takes about as long as handling
+//! a thousand messages.
 //!
-//! A few threads of low priority take the questions in turn. A device that comes back with the password that it had is known by a
-//! hash under a key of this process, and costs nothing. That spares the iterations only: whether the password is denied,
-//! the view says each time.
+//! A few low-priority threads process the requests in order. Verified passwords are cached as an HMAC under a
+//! per-process key, so a device that reconnects with the same password skips the iterated hash. The view is
+//! still checked each time, in case the password has been denied.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -24,31 +24,32 @@ use tokio::sync::oneshot;
 use crate::cache::Cache;
 use crate::clock;
 
-/// Wrong passwords from one address for one username that cost no time; after that each costs twice as much as the one
-/// before.
+/// The number of wrong passwords that one address may send for one username without a penalty. After that,
+/// each wrong password blocks further attempts for twice as long as the previous one.
 const FREE: u32 = 5;
-/// Milliseconds that the first one costs, and the most.
+/// The first and the maximum penalty, in milliseconds.
 const PENALTY: u64 = 1_000;
 const PENALTY_MAX: u64 = 60_000;
-/// After so many milliseconds without a wrong password all are forgotten.
+/// The count of wrong passwords is reset after this many milliseconds without one.
 const FORGOTTEN: u64 = 600_000;
 /// The number of distinct wrong passwords that are recognized when they are repeated.
 const WRONG_KEPT: usize = 4;
-/// Pairs of address and username whose wrong passwords are counted.
+/// The maximum number of address and username pairs whose wrong passwords are counted.
 const GUESSERS_MAX: usize = 65_536;
-/// Of the threads: they get what the threads that serve connections leave, and a tenth where those leave nothing.
+/// The nice value of the verifier threads. They use the CPU time that connection threads leave idle, and
+/// about a tenth under full load.
 const NICENESS: i32 = 10;
 
-/// What came of a password.
+/// The result of verifying a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Proof {
     Right,
     Wrong,
-    /// It was not looked at: so many were wrong before. Another may be tried after this time.
+    /// The password was not checked, because too many were wrong. The client may retry after this time.
     TooMany(Duration),
 }
 
-/// Checks passwords.
+/// Verifies passwords, and throttles clients that guess them.
 pub(crate) struct Proofs {
     shared: Arc<Shared>,
 }
@@ -56,17 +57,18 @@ pub(crate) struct Proofs {
 struct Shared {
     queue: Mutex<Queue>,
     arrived: Condvar,
-    /// By the password's fingerprint: the keyed hash of what was right. `None` where SCRAM proved it, which does not show it.
+    /// The HMAC of each verified password, by the password's fingerprint. `None` if it was verified by SCRAM,
+    /// which does not reveal the password.
     proven: Cache<Option<[u8; 32]>>,
     key: hmac::Key,
     guesses: Cache<Guesses, (IpAddr, Fingerprint)>,
 }
 
-/// What waits for a thread.
+/// The requests that are waiting for a verifier thread.
 #[derive(Default)]
 struct Queue {
     questions: VecDeque<Question>,
-    /// Nobody asks any more: the threads end.
+    /// Set when the verifier is dropped, to make the threads exit.
     is_closed: bool,
 }
 
@@ -82,7 +84,7 @@ struct Question {
 #[derive(Clone, Copy, Default)]
 struct Guesses {
     count: u32,
-    /// Boot clock, milliseconds.
+    /// The time of the last wrong password, in milliseconds since boot.
     last: u64,
     blocked_until: u64,
     /// Keyed hashes of the latest wrong passwords, newest first. Repeating one is not another guess, so
@@ -91,7 +93,7 @@ struct Guesses {
 }
 
 impl Proofs {
-    /// Remembers so many passwords that were right, and starts so many threads.
+    /// Starts `threads` threads, at least one. Up to `proven_max` verified passwords are cached.
     pub(crate) fn new(proven_max: usize, threads: usize) -> Proofs {
         let key = hmac::Key::new(HMAC_SHA256, &rand::random::<[u8; 32]>());
         let shared = Arc::new(Shared {
@@ -104,15 +106,15 @@ impl Proofs {
         for number in 0..threads.max(1) {
             let shared = shared.clone();
             let worker = thread::Builder::new().name(format!("passwords-{number}"));
-            // Without a thread no password is right, which the log must say.
+            // Log an error, because no password can be verified without a thread.
             if let Err(error) = worker.spawn(move || shared.work()) {
-                tracing::error!(%error, "no thread to check passwords");
+                tracing::error!(%error, "cannot start a thread to verify passwords");
             }
         }
         Proofs { shared }
     }
 
-    /// Is this the password? `network` is whose wrong passwords are counted.
+    /// Verifies a password. Wrong passwords are counted against `network`.
     pub(crate) async fn check(
         &self,
         fingerprint: Fingerprint,
@@ -128,11 +130,11 @@ impl Proofs {
             Question { fingerprint, verifier: verifier.clone(), password: password.clone(), network, answer };
         self.shared.queue.lock().questions.push_back(question);
         self.shared.arrived.notify_one();
-        // The threads end with the process.
+        // The threads run for as long as the verifier exists.
         answered.await.unwrap_or(Proof::Wrong)
     }
 
-    /// The same of a password that SCRAM proved, or not. `now` is of the boot clock.
+    /// Applies the same throttling to the outcome of a SCRAM exchange. `now` is boot time.
     pub(crate) fn judge(
         &self,
         fingerprint: Fingerprint,
@@ -163,16 +165,16 @@ impl Shared {
     fn work(&self) {
         yield_to_others();
         while let Some(question) = self.next() {
-            // The client may have gone meanwhile.
+            // The client may have disconnected while the request was queued.
             if !question.answer.is_closed() {
                 let proof = self.answer(&question, clock::now().boot);
-                // Or at this moment.
+                // The client may also have disconnected during verification.
                 let _ = question.answer.send(proof);
             }
         }
     }
 
-    /// `None`: nobody asks any more.
+    /// Waits for the next request. Returns `None` once the queue is closed and empty.
     fn next(&self) -> Option<Question> {
         let mut queue = self.queue.lock();
         loop {
@@ -188,7 +190,7 @@ impl Shared {
 
     fn answer(&self, question: &Question, now: u64) -> Proof {
         let Question { fingerprint, verifier, password, network, .. } = question;
-        // Another connection of the device may have asked the same.
+        // Another connection of the device may have verified the same password in the meantime.
         if self.is_proven(fingerprint, password) {
             return Proof::Right;
         }
@@ -258,11 +260,11 @@ impl Guesses {
     }
 }
 
-/// On Linux each thread has a priority of its own.
+/// Lowers the priority of the current thread. On Linux, priorities are per thread.
 fn yield_to_others() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS) {
-        tracing::debug!(%error, "passwords are checked at the usual priority");
+        tracing::debug!(%error, "cannot lower the priority of password verification");
     }
 }
 
@@ -273,7 +275,7 @@ fn is_right(verifier: &Verifier, password: &[u8]) -> bool {
     }
 }
 
-/// RFC 5802 section 3: the `StoredKey` of the password is the one that is stored.
+/// Checks that the password's `StoredKey` equals the stored one (RFC 5802 section 3).
 fn is_right_for_scram(scram: &ScramVerifier, password: &[u8]) -> bool {
     let text = std::str::from_utf8(password).ok();
     let (Some(Ok(prepared)), Some(iterations)) =
@@ -308,7 +310,7 @@ mod tests {
     const PUMP: Fingerprint = Fingerprint([1; 32]);
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
-    /// RFC 7677 section 3: of `pencil`.
+    /// Returns the verifier of the password `pencil`, from RFC 7677 section 3.
     fn verifier() -> Verifier {
         let salt = b"\x5b\x6d\x99\x68\x9d\x12\x35\x8e\xec\xa0\x4b\x14\x12\x36\xfa\x81".to_vec();
         let hex = "586e5df283e6dceb5c3e791d8b8528ec191e664045ce971792e2e6b5bb13e2a6";
@@ -321,10 +323,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn passwords_are_right_or_wrong() {
+    async fn only_the_correct_password_is_accepted() {
         let proofs = Proofs::new(10, 2);
         assert_eq!(check(&proofs, "pencil", HERE).await, Proof::Right);
-        assert_eq!(check(&proofs, "pen\u{ad}cil", HERE).await, Proof::Right, "as SASLprep has it");
+        assert_eq!(check(&proofs, "pen\u{ad}cil", HERE).await, Proof::Right, "normalized by SASLprep");
         for wrong in ["", "Pencil", "pencil "] {
             assert_eq!(check(&proofs, wrong, HERE).await, Proof::Wrong, "{wrong:?}");
         }
@@ -333,7 +335,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_guesses_waits_and_nobody_else_does() {
+    async fn only_the_guessing_address_is_throttled() {
         let proofs = Proofs::new(10, 1);
         let elsewhere = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
         for guess in ["a", "b", "c", "d", "e", "f"] {
@@ -342,7 +344,7 @@ mod tests {
         let blocked = check(&proofs, "pencil", HERE).await;
         assert!(matches!(blocked, Proof::TooMany(wait) if wait.as_millis() <= 1_000), "{blocked:?}");
         assert_eq!(check(&proofs, "pencil", elsewhere).await, Proof::Right, "another address");
-        assert_eq!(check(&proofs, "pencil", HERE).await, Proof::Right, "the node knows it by now");
+        assert_eq!(check(&proofs, "pencil", HERE).await, Proof::Right, "the password is cached");
     }
 
     #[tokio::test]
@@ -355,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wrong_proofs_of_scram_are_counted_with_wrong_passwords() {
+    async fn wrong_scram_proofs_count_as_wrong_passwords() {
         let proofs = Proofs::new(10, 1);
         let judge = |is_proved, now| proofs.judge(PUMP, is_proved, HERE, now);
         let now = clock::now().boot;
@@ -363,16 +365,16 @@ mod tests {
             assert_eq!(judge(false, now), Proof::Wrong);
         }
         assert_eq!(check(&proofs, "wrong", HERE).await, Proof::Wrong);
-        assert!(matches!(judge(true, now), Proof::TooMany(_)), "the node does not know it yet");
+        assert!(matches!(judge(true, now), Proof::TooMany(_)), "the password is not cached");
         let later = now + FORGOTTEN / 2;
         assert_eq!(judge(true, later), Proof::Right);
         assert_eq!(judge(false, later), Proof::Wrong);
         assert!(matches!(judge(false, later), Proof::TooMany(_)));
-        assert_eq!(judge(true, later), Proof::Right, "the node knows it by now");
+        assert_eq!(judge(true, later), Proof::Right, "the password is cached");
     }
 
     #[test]
-    fn each_wrong_password_costs_more_until_they_are_forgotten() {
+    fn the_penalty_doubles_until_the_count_is_reset() {
         let mut guesses = Guesses::default();
         let costs = |guesses: &mut Guesses, now| {
             guesses.add(now, None);

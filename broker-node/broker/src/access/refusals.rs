@@ -1,4 +1,4 @@
-//! Clients that were refused lately: for the operator who looks for a device, and for the log.
+//! Records recently refused clients, so that operators can diagnose a device, and rate-limits logging them.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
@@ -7,34 +7,35 @@ use std::net::{IpAddr, SocketAddr};
 use parking_lot::Mutex;
 use revoq_credentials::{DeviceName, Millis, TenantName};
 
-/// Refusals kept in memory. Beyond that, the tenant with the most loses its oldest, so no tenant can displace another.
+/// Refusals kept in memory. Beyond that, the tenant with the most loses its oldest, so no tenant can displace
+/// another.
 const REMEMBERED_MAX: usize = 1_000;
-/// Each cause of an address is told in the log once in this time, milliseconds.
+/// Each cause is logged at most once per address in this interval, in milliseconds.
 const QUIET_MS: u64 = 60_000;
-/// Told within that time at most; further ones are only remembered.
+/// The maximum number of refusals logged per interval. Further ones are only recorded.
 const TOLD_MAX: usize = 1_000;
 
-/// A client that was not let in.
+/// A client that was refused.
 #[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     pub(crate) time: Millis,
     pub(crate) address: SocketAddr,
-    /// What it is known to be.
+    /// The client's tenant and device, if known.
     pub(crate) device: Option<(TenantName, DeviceName)>,
-    /// Empty inside of the handshake.
+    /// Empty if the client was refused during the handshake.
     pub(crate) client_id: String,
-    /// What speaks against it; up to a semicolon, after which come details.
+    /// Why the client was refused. Details may follow a semicolon.
     pub(crate) cause: String,
 }
 
 impl Refusal {
-    /// `tenant/device`, for the log; empty where it is not known.
+    /// Returns `tenant/device` for logs, or an empty string if the device is unknown.
     pub(crate) fn who(&self) -> String {
         self.device.as_ref().map(|(tenant, device)| format!("{tenant}/{device}")).unwrap_or_default()
     }
 }
 
-/// The last refusals.
+/// The most recent refusals.
 #[derive(Default)]
 pub(crate) struct Refusals {
     recent: Mutex<Recent>,
@@ -43,7 +44,8 @@ pub(crate) struct Refusals {
 
 #[derive(Default)]
 struct Recent {
-    /// Numbered in order of arrival, oldest first; no queue is empty. `None` holds clients of no known tenant.
+    /// Numbered in order of arrival, oldest first; no queue is empty. `None` holds clients of no known
+    /// tenant.
     by_tenant: HashMap<Option<TenantName>, VecDeque<(u64, Refusal)>>,
     total: u64,
 }
@@ -68,7 +70,8 @@ impl Recent {
 }
 
 impl Refusals {
-    /// Remembers one: true if the log is to tell of it. `now` is of the boot clock; of `network` each cause is told once.
+    /// Records a refusal, and returns whether to log it. Each cause is logged once per `network` and
+    /// interval. `now` is boot time.
     pub(crate) fn note(&self, refusal: Refusal, network: IpAddr, now: u64) -> bool {
         let cause = refusal.cause.split(';').next().unwrap_or_default().to_owned();
         self.recent.lock().push(refusal);
@@ -127,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn each_address_and_cause_is_told_once_a_minute_and_not_too_many() {
+    fn logging_is_limited_per_address_and_cause_and_in_total() {
         let refusals = Refusals::default();
         assert!(note(&refusals, 0, "slow; 1 s", 5));
         assert!(!note(&refusals, 0, "slow; 2 s", 4 + QUIET_MS));
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_are_remembered() {
+    fn the_most_recent_refusals_are_retained() {
         let refusals = Refusals::default();
         for number in 0..2_000 {
             note(&refusals, number, "x", 1);

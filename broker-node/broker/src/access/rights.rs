@@ -1,4 +1,4 @@
-//! What a client may do, by the policies of its tenant.
+//! Authorizes a client's actions by the policies of its tenant.
 
 use std::sync::Arc;
 
@@ -10,36 +10,38 @@ use revoq_session::{Delivery, Message, TopicMaps};
 use super::lookup::Details;
 use crate::config::OwnToken;
 
-/// The policies that are for a client, ready to decide. Where its tenant has none for anybody, it may do everything.
+/// The compiled policies that apply to one client. If its tenant has no policies in force, everything is
+/// allowed.
 #[derive(Clone, Default)]
 pub(crate) struct Rights {
-    /// `None`: there are no policies in force.
+    /// `None` if no policies are in force.
     rules: Option<Arc<Rules>>,
-    /// Of its tenant: those that these rights are by.
+    /// The tenant's policies from which `rules` was compiled.
     policies: Option<Arc<Policies>>,
-    /// The client's own names for topics.
+    /// The topic maps, resolved for this client.
     topic_maps: TopicMaps,
-    /// What the control plane said of the client, if it was asked.
+    /// The client's details, if they have been looked up.
     details: Option<Arc<Details>>,
     /// Set if the client's listener has `topic_token_required`.
     pub(crate) own_token: Option<Arc<OwnToken>>,
 }
 
-/// What came of looking at the policies again.
+/// The result of recomputing a client's rights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Renewed {
-    /// They are the same.
+    /// The policies have not changed.
     Same,
-    /// They are others.
+    /// The policies have changed.
     Changed,
-    /// They are others, and the client would mean something else by its subscriptions: its session ends.
+    /// The policies have changed, and the client's subscriptions would map to other topics, so its session
+    /// ends.
     Renamed,
-    /// They want to know more of the client: its details are to be given first. Until then the rights are the old ones.
+    /// The new policies need the client's details. The old rights apply until those are set.
     NeedDetails,
 }
 
 impl Rights {
-    /// From now on they are by the policies of this view.
+    /// Recomputes the rights from the policies in `view`, if they have changed.
     pub(crate) fn renew(&mut self, view: &View, principal: &Principal, client_id: &ClientId) -> Renewed {
         let policies = view.policies(&principal.tenant);
         let is_same = match (policies, &self.policies) {
@@ -63,7 +65,7 @@ impl Rights {
         Renewed::Changed
     }
 
-    /// What the control plane says of the client.
+    /// Sets the client's details, as returned by the control plane.
     pub(crate) fn know(&mut self, details: Arc<Details>) {
         self.details = Some(details);
     }
@@ -92,7 +94,7 @@ impl Rights {
         (rules, maps)
     }
 
-    /// The client's own names for topics.
+    /// Returns the topic maps, resolved for this client.
     pub(crate) fn topic_maps(&self) -> &TopicMaps {
         &self.topic_maps
     }
@@ -101,7 +103,7 @@ impl Rights {
         self.rules.as_ref().is_none_or(|rules| may(rules).allowed)
     }
 
-    /// Whether its tenant has no policies in force.
+    /// Returns whether the client's tenant has no policies in force.
     pub(crate) fn are_unlimited(&self) -> bool {
         self.rules.is_none()
     }
@@ -122,7 +124,8 @@ impl Rights {
         self.allow(|rules| rules.subscribe(filter.as_bytes(), qos.into()))
     }
 
-    /// A message that waits for the client: it may have it if it may subscribe to its topic.
+    /// Returns whether the client may receive a queued message, which requires the right to subscribe to its
+    /// topic.
     pub(crate) fn may_have(&self, delivery: &Delivery) -> bool {
         self.allow(|rules| rules.subscribe(delivery.message().topic().as_bytes(), delivery.qos().into()))
     }
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn they_follow_the_policies() {
+    fn rights_follow_policy_changes() {
         let client_id = "c".parse().expect("a client id");
         let (mut rights, pump) = (Rights::default(), principal(Some("pump")));
         let may = |rights: &Rights, text: &str| rights.may_subscribe(&filter(text), QoS::AtMostOnce);
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn details_come_first_where_they_decide() {
+    fn details_are_requested_only_if_the_policies_need_them() {
         let client_id = "c".parse().expect("a client id");
         let labelled =
             view("allow subscribe ${label.site}/#", Attachment::Label("site".parse().expect("a key"), None));
@@ -179,7 +182,7 @@ mod tests {
         assert_eq!(
             rights.renew(&labelled, &principal(None), &client_id),
             Renewed::Changed,
-            "it has no labels"
+            "an anonymous client has no labels"
         );
         let (mut rights, pump) = (Rights::default(), principal(Some("pump")));
         assert_eq!(rights.renew(&labelled, &pump, &client_id), Renewed::NeedDetails);

@@ -1,4 +1,4 @@
-//! Which certificates authenticated: told to the control plane in batches, and seldom twice.
+//! Tracks which credentials have authenticated, for batched and deduplicated reports to the control plane.
 
 use std::collections::HashSet;
 
@@ -8,28 +8,28 @@ use revoq_credentials::{Fingerprint, Principal};
 
 use crate::cache::Cache;
 
-/// A certificate that keeps connecting is reported once in this time, milliseconds: `last_used` is coarse.
+/// A credential is reported at most once in this interval, in milliseconds, so `last_used` is approximate.
 const REPORT_INTERVAL: u64 = 3_600_000;
-/// Certificates of whom it is remembered that they were reported.
+/// The maximum number of credentials that are remembered as reported.
 const REPORTED_MAX: usize = 262_144;
-/// Certificates that wait to be reported; more are left out and reported at their next connect.
+/// The maximum number of pending reports. Further credentials are reported at their next connect.
 const WAITING_MAX: usize = 65_536;
 
-/// Collects what the watch driver sends.
+/// Collects the usage reports that the watch driver sends.
 pub(crate) struct Usage {
     reported: Cache<u64>,
     waiting: Mutex<HashSet<Fingerprint>>,
-    /// Uses that are reported only at the next connect.
+    /// Counts the reports that were deferred to the next connect.
     refused: Counter,
 }
 
 impl Usage {
-    /// Counts in `refused` what it has no room for.
+    /// Creates the tracker. `refused` counts the reports that it has no room for.
     pub(crate) fn new(refused: Counter) -> Usage {
         Usage { reported: Cache::new(REPORTED_MAX), waiting: Mutex::default(), refused }
     }
 
-    /// Somebody authenticated at `now`, boot clock.
+    /// Records that a client authenticated at `now`, in boot time.
     pub(crate) fn note(&self, principal: &Principal, now: u64) {
         for fingerprint in principal.shown() {
             if !self.note_one(fingerprint, now) {
@@ -38,7 +38,7 @@ impl Usage {
         }
     }
 
-    /// False if there is no room for it.
+    /// Returns false if too many reports are pending.
     fn note_one(&self, fingerprint: Fingerprint, now: u64) -> bool {
         if self.reported.find(&fingerprint).is_some_and(|at| now < at.saturating_add(REPORT_INTERVAL)) {
             return true;
@@ -52,7 +52,7 @@ impl Usage {
         room
     }
 
-    /// Up to `max` certificates to report now.
+    /// Takes up to `max` credentials to report.
     pub(crate) fn take(&self, max: usize) -> Vec<Fingerprint> {
         let mut waiting = self.waiting.lock();
         let batch: Vec<_> = waiting.iter().take(max).copied().collect();
@@ -62,12 +62,12 @@ impl Usage {
         batch
     }
 
-    /// A batch that could not be sent.
+    /// Requeues a batch that could not be sent.
     pub(crate) fn put_back(&self, batch: Vec<Fingerprint>) {
         self.waiting.lock().extend(batch);
     }
 
-    /// A certificate became inactive again (it was registered anew): its next use is news.
+    /// Makes the next use of a credential be reported. One that is registered again is inactive until then.
     pub(crate) fn forget(&self, fingerprint: &Fingerprint) {
         self.reported.remove(fingerprint);
     }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_reported_once_in_a_while() {
+    fn a_certificate_is_reported_once_per_interval() {
         let (usage, one) = (Usage::new(Counter::default()), Fingerprint([1; 32]));
         usage.note_one(one, 0);
         usage.note_one(one, 1);
@@ -93,17 +93,17 @@ mod tests {
     }
 
     #[test]
-    fn without_room_it_says_so_and_forgets() {
+    fn a_report_is_deferred_when_too_many_are_pending() {
         let usage = Usage::new(Counter::default());
         let numbered = |number: usize| Fingerprint::of(&number.to_be_bytes());
         assert!((0..WAITING_MAX).all(|number| usage.note_one(numbered(number), 0)));
         assert!(!usage.note_one(numbered(WAITING_MAX), 0));
         usage.take(1);
-        assert!(usage.note_one(numbered(WAITING_MAX), 1), "its next use");
+        assert!(usage.note_one(numbered(WAITING_MAX), 1), "the next use is reported");
     }
 
     #[test]
-    fn a_batch_is_bounded_and_may_come_back() {
+    fn a_batch_is_bounded_and_can_be_requeued() {
         let usage = Usage::new(Counter::default());
         for number in 0..10 {
             usage.note_one(Fingerprint([number; 32]), 0);

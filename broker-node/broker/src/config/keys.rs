@@ -1,4 +1,5 @@
-//! Every key: in the file `tls_listen`, as a flag `--tls-listen`, in the environment `REVOQ_BROKER_TLS_LISTEN`.
+//! The configuration keys. For example, the key `tls_listen` is also the flag `--tls-listen` and the
+//! environment variable `REVOQ_BROKER_TLS_LISTEN`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,33 +17,34 @@ use super::values::{
 };
 use super::{Config, IdentityFiles, Passphrase};
 
-/// One key and how its text is read.
+/// A configuration key and the parser for its value.
 pub(super) struct Key {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
-    /// Never shown.
+    /// Whether the value is redacted in error messages.
     pub(super) secret: bool,
     pub(super) set: fn(&mut Config, &str) -> Result<(), String>,
 }
 
 impl Key {
-    /// On the command line, without its dashes.
+    /// Returns the command-line flag, without the leading dashes.
     pub(super) fn flag(&self) -> String {
         self.name.replace('_', "-")
     }
 
-    /// In the environment.
+    /// Returns the name of the environment variable.
     pub(super) fn variable(&self) -> String {
         format!("REVOQ_BROKER_{}", self.name.to_uppercase())
     }
 }
 
-/// All keys, in the order of `--help`.
+/// Returns all keys, in the order of `--help`.
 pub(super) fn keys() -> impl Iterator<Item = &'static Key> {
     KEYS.iter().chain(LIMITS)
 }
 
-/// A key, the field of the configuration that it sets (the one of its name unless another is given), and what reads its text.
+/// Defines a key from its name, parser and help text. It sets the field of the same name, unless another
+/// follows `=>`.
 macro_rules! key {
     ($name:ident, $read:expr, $help:literal) => {
         key!($name => $name, $read, $help)
@@ -61,7 +63,7 @@ macro_rules! key {
 }
 pub(super) use key;
 
-/// A field of the node's identity.
+/// Defines a key that sets a field of the node's identity.
 macro_rules! identity {
     ($name:ident => $field:ident, $read:expr, $help:literal) => {
         Key {
@@ -77,11 +79,11 @@ macro_rules! identity {
 }
 
 const KEYS: &[Key] = &[
-    key!(name, node_name, "Name of the node [default: the host's name]"),
-    key!(control_plane, addresses, "Replicas, host:port, separated by commas"),
+    key!(name, node_name, "Name of the node [default: the host name]"),
+    key!(control_plane, addresses, "Replica addresses (host:port), separated by commas"),
     Key {
         name: "join_token",
-        help: "Token of `revoqctl cluster join` (better from the environment or a file)",
+        help: "Token from `revoqctl cluster join` (prefer the environment or a file)",
         secret: true,
         set: |config, text| {
             config.join_token = Some(token(text)?);
@@ -90,11 +92,11 @@ const KEYS: &[Key] = &[
     },
     Key {
         name: "join_token_file",
-        help: "File that holds the token",
+        help: "File that contains the join token",
         secret: false,
         set: |config, file| {
             if config.join_token.is_some() {
-                return Err("join_token is given as well: give one of the two".to_owned());
+                return Err("join_token is also set; set only one of the two".to_owned());
             }
             let text = input::read_text(Path::new(file)).map_err(|error| error.to_string())?;
             config.join_token = Some(token(&text)?);
@@ -103,17 +105,17 @@ const KEYS: &[Key] = &[
     },
     Key {
         name: "join_secret",
-        help: "Instead of a token: the `broker_secret` of the replicas (better from the environment)",
+        help: "The replicas' `broker_secret`, to join without a token (prefer the environment)",
         secret: true,
         set: |config, text| {
             config.join_secret = Some(Secret::parse(text)?);
             Ok(())
         },
     },
-    identity!(identity_node => node, parse, "Instead of a token: number of the node"),
-    identity!(identity_certificate => certificate, path, "... its certificate, PEM"),
-    identity!(identity_key => key, path, "... its key, PEM"),
-    identity!(identity_authority => authority, path, "... the cluster authority, PEM"),
+    identity!(identity_node => node, parse, "Node id, to use a node certificate instead of a token"),
+    identity!(identity_certificate => certificate, path, "Node certificate file (PEM)"),
+    identity!(identity_key => key, path, "Private key file of the node certificate (PEM)"),
+    identity!(identity_authority => authority, path, "The cluster's CA certificate file (PEM)"),
     key!(
         runtime_directory,
         directory,
@@ -122,53 +124,53 @@ const KEYS: &[Key] = &[
     key!(
         tls_listen,
         listen,
-        "MQTT over TLS: address:port, several separated by commas, or off [default: port 8883 of every address]"
+        "Addresses for MQTT over TLS (IP:port), separated by commas, or off [default: [::]:8883]"
     ),
-    key!(tcp_listen, listen, "MQTT over TCP, likewise [default: off]"),
-    key!(ws_listen, listen, "MQTT over WebSocket, likewise [default: off]"),
-    key!(wss_listen, listen, "MQTT over WebSocket and TLS, likewise [default: off]"),
-    key!(quic_listen, listen, "MQTT over QUIC, UDP, likewise [default: off]"),
+    key!(tcp_listen, listen, "Addresses for MQTT over unencrypted TCP [default: off]"),
+    key!(ws_listen, listen, "Addresses for MQTT over unencrypted WebSocket [default: off]"),
+    key!(wss_listen, listen, "Addresses for MQTT over secure WebSocket [default: off]"),
+    key!(quic_listen, listen, "UDP addresses for MQTT over QUIC [default: off]"),
     key!(
         quic_multi_stream,
         truth,
-        "Whether connections over QUIC may have data streams, true or false [default: false]"
+        "Allow multiple streams per QUIC connection: true or false [default: false]"
     ),
     key!(
         limits_by_memory,
         truth,
-        "Whether limits that are not set follow from the memory there is, true or false [default: false]"
+        "Scale the default limits to the available memory: true or false [default: false]"
     ),
-    key!(ws_path, url_path, "Path of WebSockets [default: /mqtt]"),
-    key!(ws_origins, origins, "Values of Origin that WebSockets take, separated by commas [default: all]"),
+    key!(ws_path, url_path, "URL path for WebSocket connections [default: /mqtt]"),
+    key!(ws_origins, origins, "Allowed WebSocket Origin headers, separated by commas [default: all]"),
     key!(
         proxy_protocol,
         truth,
-        "Whether connections begin with a PROXY header, true or false [default: false]"
+        "Require a PROXY protocol header on each connection: true or false [default: false]"
     ),
     key!(
         http_listen,
         one_address,
-        "Health and metrics, address:port or off [default: port 7480 of every address]"
+        "Address for health checks and metrics (IP:port), or off [default: [::]:7480]"
     ),
     key!(
         mesh_listen,
         one_address,
-        "Where other broker nodes connect: address:port or off [default: a port that is drawn, of every address]"
+        "Address for links from other broker nodes (IP:port), or off [default: [::], ephemeral port]"
     ),
     key!(
         advertise,
         advertised,
-        "Where they reach this node: host, or host:port [default: the IP address of mesh_listen, or the one from which it reaches the control plane]"
+        "Host or host:port at which other broker nodes reach this node [default: the IP address of mesh_listen, or the local address used to reach the control plane]"
     ),
     key!(
         tls_certificate,
         paths,
-        "Server certificates, PEM or PKCS#12, one for each name, separated by commas [default: issued by the control plane]"
+        "Server certificate files (PEM or PKCS#12), separated by commas and selected by SNI [default: issued by the control plane]"
     ),
-    key!(tls_key, paths, "Their keys, in the same order [default: in the files of the certificates]"),
+    key!(tls_key, paths, "Key files for tls_certificate, in the same order [default: in those files]"),
     Key {
         name: "tls_passphrase",
-        help: "Passphrase of these files (better from the environment or a file)",
+        help: "Passphrase of the server's certificate and key files (prefer the environment or a file)",
         secret: true,
         set: |config, text| {
             config.tls_passphrase = Some(Passphrase::new(text)?);
@@ -177,11 +179,11 @@ const KEYS: &[Key] = &[
     },
     Key {
         name: "tls_passphrase_file",
-        help: "File that holds the passphrase",
+        help: "File that contains the TLS passphrase",
         secret: false,
         set: |config, file| {
             if config.tls_passphrase.as_ref().is_some_and(|given| given.file().is_none()) {
-                return Err("tls_passphrase is given as well: give one of the two".to_owned());
+                return Err("tls_passphrase is also set; set only one of the two".to_owned());
             }
             config.tls_passphrase = Some(Passphrase::read(Path::new(file))?);
             Ok(())
@@ -195,20 +197,20 @@ const KEYS: &[Key] = &[
     key!(
         tls_record_size_max,
         record_size,
-        "Bytes in one TLS record to a client, 512 to 16384, for devices with small buffers, or off [default: off]"
+        "Maximum TLS record size for devices with small buffers, 512 to 16384 bytes, or off [default: off]"
     ),
     key!(
         sys_interval,
         interval,
-        "Between two publications of $SYS figures, such as 10s, or off [default: 10s]"
+        "Interval at which the $SYS topics are published, or off [default: 10s]"
     ),
-    key!(shared_strategy, strategy, "Who of a shared subscription gets a message [default: round_robin]"),
-    key!(drain_delay => drain.delay, pause, "Asked to end, the node serves new clients for so long still [default: 0s]"),
-    key!(drain_duration => drain.duration, pause, "Then it sends its clients away evenly in this time [default: 0s]"),
+    key!(shared_strategy, strategy, "How a shared subscription selects a member [default: round_robin]"),
+    key!(drain_delay => drain.delay, pause, "On shutdown, how long to keep accepting new clients [default: 0s]"),
+    key!(drain_duration => drain.duration, pause, "After drain_delay, disconnect clients evenly over this period [default: 0s]"),
     key!(
         worker_threads,
         worker_threads,
-        "Threads that serve connections, 1 to 1024 [default: one less than processors]"
+        "Threads that serve connections, 1 to 1024 [default: CPU count minus one]"
     ),
 ];
 
@@ -246,7 +248,7 @@ fn token(text: &str) -> Result<String, String> {
     Ok(text.trim().to_owned())
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "as every reader of a value")]
+#[expect(clippy::unnecessary_wraps, reason = "all value parsers have this signature")]
 fn names(text: &str) -> Result<Vec<String>, String> {
     Ok(list(text))
 }

@@ -1,4 +1,4 @@
-//! Where and how clients are served.
+//! Listener configuration.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::str::FromStr;
 use super::{Config, TopicToken};
 use crate::error::Error;
 
-/// What a listener speaks.
+/// The transport protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ListenerKind {
     /// MQTT over TCP.
@@ -31,7 +31,7 @@ impl ListenerKind {
         ListenerKind::Quic,
     ];
 
-    /// As the configuration names it.
+    /// Returns the name used in the configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -47,7 +47,7 @@ impl ListenerKind {
         ListenerKind::ALL.map(ListenerKind::name).join(", ")
     }
 
-    /// As errors name it.
+    /// Returns the description used in error messages.
     pub(crate) fn what(self) -> &'static str {
         match self {
             ListenerKind::Tcp => "MQTT over TCP",
@@ -58,7 +58,7 @@ impl ListenerKind {
         }
     }
 
-    /// Does it need a server certificate?
+    /// Returns whether the listener needs a server certificate.
     pub(crate) fn is_secure(self) -> bool {
         matches!(self, ListenerKind::Tls | ListenerKind::SecureWebSocket | ListenerKind::Quic)
     }
@@ -77,31 +77,31 @@ impl FromStr for ListenerKind {
     }
 }
 
-/// One listener, with all that is particular to it.
+/// The configuration of one listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
-    /// What it speaks.
+    /// The transport protocol.
     pub kind: ListenerKind,
-    /// Where.
+    /// The address to listen on.
     pub address: SocketAddr,
-    /// Of the WebSocket kinds: the path that is served. `None`: as [`Config::ws_path`] says.
+    /// WebSocket only: the URL path. Defaults to [`Config::ws_path`].
     pub path: Option<String>,
-    /// Of the WebSocket kinds: the values of Origin that are let in. `None`: as [`Config::ws_origins`] says.
+    /// WebSocket only: the allowed values of the `Origin` header. Defaults to [`Config::ws_origins`].
     pub origins: Option<Vec<String>>,
-    /// Of all kinds but QUIC: whether each connection begins with a header of the PROXY protocol. `None`: as
-    /// [`Config::proxy_protocol`] says.
+    /// All kinds except QUIC: whether each connection starts with a PROXY protocol header. Defaults to
+    /// [`Config::proxy_protocol`].
     pub proxy_protocol: Option<bool>,
-    /// Of QUIC: whether connections may have data streams. `None`: as [`Config::quic_multi_stream`] says.
+    /// QUIC only: whether connections may have data streams. Defaults to [`Config::quic_multi_stream`].
     pub multi_stream: Option<bool>,
-    /// Of all kinds but QUIC: where the topics of clients that show nothing hold their tokens.
+    /// All kinds except QUIC: the topic pattern in which clients without other credentials send a token.
     pub topic_token: Option<TopicToken>,
-    /// With `topic_token`: clients with a certificate need a token too, and a client may publish only under its
-    /// own token.
+    /// With `topic_token`: clients with a certificate need a token too, and a client may publish only under
+    /// its own token.
     pub topic_token_required: bool,
 }
 
 impl Listener {
-    /// Without anything particular.
+    /// Creates a listener with default settings.
     #[must_use]
     pub fn new(kind: ListenerKind, address: SocketAddr) -> Listener {
         Listener {
@@ -118,7 +118,8 @@ impl Listener {
 }
 
 impl Config {
-    /// Those of the simple keys, each kind in the order in which it was given, and then the further ones.
+    /// Returns the listeners of the `*_listen` keys, each in the configured order, followed by
+    /// [`Config::listeners`].
     #[must_use]
     pub fn all_listeners(&self) -> Vec<Listener> {
         let simple = [
@@ -138,7 +139,7 @@ impl Config {
         if self.all_listeners().is_empty() {
             let kinds: Vec<_> = ListenerKind::ALL.map(|kind| format!("{}_listen", kind.name())).into();
             let problem =
-                format!("no listener is on: no client could connect; set one of {}", kinds.join(", "));
+                format!("no listener is enabled, so no client can connect; set one of {}", kinds.join(", "));
             return Err(Error::Incomplete(problem));
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Flags over environment over file over defaults.
+//! Loads the configuration. In order of precedence: flags, environment, file, defaults.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use super::{Config, Limits, memory, tables};
 use crate::error::Error;
 
 const VALUE_SHOWN_MAX: usize = 64;
-/// The tables of the file; no flag and no variable can hold them.
+/// The name of the listener tables, which only the file can contain.
 const LISTENERS: &str = "listener";
 
 pub(super) fn load<I, T>(arguments: I) -> Result<Config, Error>
@@ -27,7 +27,7 @@ where
     if config.limits_by_memory
         && let Some(memory) = revoq_proto::memory::available()
     {
-        // What is given wins over these too.
+        // Load again, so that explicit settings override the scaled defaults.
         config = given(&matches, memory::limits(memory))?;
         memory::tell(memory, &config.limits);
     }
@@ -39,7 +39,7 @@ where
     Ok(config)
 }
 
-/// What the operator has set, and for the rest the defaults with these limits.
+/// Applies the file, environment and flags on top of the default configuration with the given `limits`.
 fn given(matches: &ArgMatches, limits: Limits) -> Result<Config, Error> {
     let mut config = Config { limits, ..Config::default() };
     if let Some(path) = matches.get_one::<PathBuf>("config") {
@@ -55,8 +55,8 @@ fn command() -> Command {
         .env("REVOQ_BROKER_CONFIG")
         .value_name("FILE")
         .value_parser(value_parser!(PathBuf))
-        .help("Configuration file, TOML");
-    // The command is made once in the life of a process.
+        .help("Configuration file (TOML)");
+    // Leaking is harmless, because the command is built once per process.
     let keys = keys().map(|key| {
         Arg::new(key.name)
             .long(&*key.flag().leak())
@@ -68,7 +68,7 @@ fn command() -> Command {
     Command::new("revoq-broker")
         .version(env!("CARGO_PKG_VERSION"))
         .about("An MQTT broker node that cuts the sessions of revoked certificates")
-        .after_help("Each option is also a key of the file: --tls-listen is tls_listen. Flags win over the environment, that over the file.")
+        .after_help("Each option is also a key in the configuration file: --tls-listen is tls_listen. Flags override the environment, which overrides the file.")
         .arg(file)
         .args(keys)
 }
@@ -106,14 +106,14 @@ pub(super) fn read_file(config: &mut Config, path: &Path) -> Result<(), Error> {
     let origin = format!("file {}", path.display());
     if let Some(listeners) = table.get(LISTENERS) {
         config.listeners = tables::read(listeners, &origin)?;
-        // Who names the listeners names all of them.
+        // Listener tables replace the default TLS listener.
         config.tls_listen.clear();
     }
     for (name, value) in table.iter().filter(|(name, _)| *name != LISTENERS) {
         let Some(key) = keys().find(|key| key.name == name) else {
             let known: Vec<_> = keys().map(|key| key.name).collect();
             return Err(wrong(format!(
-                "unknown key {name}; known are: {}, and tables [[{LISTENERS}]]",
+                "unknown key {name}; valid keys are {}, and [[{LISTENERS}]] tables",
                 known.join(", ")
             )));
         };
@@ -132,7 +132,7 @@ fn check_identity(config: &Config) -> Result<(), Error> {
     let Some(identity) = &config.identity else { return Ok(()) };
     let paths = [&identity.certificate, &identity.key, &identity.authority];
     if identity.node == 0 || paths.iter().any(|path| path.as_os_str().is_empty()) {
-        let all = "identity_node, identity_certificate, identity_key and identity_authority go together";
+        let all = "identity_node, identity_certificate, identity_key and identity_authority must all be set";
         return Err(Error::Incomplete(all.to_owned()));
     }
     Ok(())
@@ -142,6 +142,6 @@ fn host_name() -> Result<String, Error> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
     name.parse::<NodeName>().map(|name| name.to_string()).map_err(|_| {
-        Error::Incomplete(format!("name is missing, and the host's name {name:?} cannot serve as one"))
+        Error::Incomplete(format!("name is missing, and the host name {name:?} is not a valid node name"))
     })
 }

@@ -4,9 +4,10 @@ use super::Limits;
 
 const GIB: usize = 1024 * 1024 * 1024;
 
-/// The defaults for a process that may use so many bytes. Each is made for a certain size of memory, and smaller in proportion
-/// where there is less. Then all of them together take less than nine tenths of the memory when they are reached: an idle connection
-/// costs 16 KiB, the kernel's part included, one in its handshake 10 KiB more, and a session whose client is away 3 KiB.
+/// Returns the default limits for a process that may use `memory` bytes. Each default assumes a certain
+/// amount of memory, and is scaled down proportionally if there is less. Reaching all limits at once then
+/// uses less than 90% of the memory: an idle connection costs 16 KiB including kernel memory, a handshake 10
+/// KiB more, and an offline client's session 3 KiB.
 pub(super) fn limits(memory: usize) -> Limits {
     let part = |default: usize, made_for: usize| {
         let part = default as u128 * memory.min(made_for) as u128 / made_for as u128;
@@ -28,7 +29,7 @@ pub(super) fn limits(memory: usize) -> Limits {
     }
 }
 
-/// Logs the limits that follow from the memory, as they are in force.
+/// Logs the effective values of the limits that scale with memory.
 pub(super) fn tell(memory: usize, limits: &Limits) {
     tracing::info!(
         memory,
@@ -42,7 +43,7 @@ pub(super) fn tell(memory: usize, limits: &Limits) {
         mesh_queue_bytes_max = limits.mesh_queue_bytes_max,
         lookups_cached_max = limits.lookups_cached_max,
         identities_cached_max = limits.identities_cached_max,
-        "limits by memory"
+        "limits scaled to the available memory"
     );
 }
 
@@ -56,6 +57,6 @@ mod tests {
         assert_eq!(limits(usize::MAX), Limits::default());
         let of_a_pod = limits(GIB);
         assert_eq!((of_a_pod.connections_max, of_a_pod.queued_bytes_max), (31_250, GIB / 8));
-        assert_eq!(limits(0).connections_max, 1, "semaphores and caches need a place");
+        assert_eq!(limits(0).connections_max, 1, "semaphores and caches need a capacity");
     }
 }

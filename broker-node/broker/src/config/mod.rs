@@ -1,4 +1,4 @@
-//! What a node is told at its start. Everything else comes from the control plane.
+//! The node's startup configuration. All other settings come from the control plane.
 
 mod keys;
 mod limits;
@@ -30,134 +30,146 @@ pub(crate) use values::with_port;
 /// The configuration of a broker node.
 #[derive(Clone)]
 pub struct Config {
-    /// Name of the node in the cluster: letters, digits, `._:@-`, at most 64. Default: the host's name.
+    /// The node's name in the cluster: up to 64 letters, digits and `._:@-`. Default: the host name.
     pub name: String,
-    /// Replicas of the control plane, `host:port`.
+    /// The addresses of the replicas, as `host:port`.
     pub control_plane: Vec<String>,
-    /// Token of `revoqctl cluster join`. Secret.
+    /// A secret token from `revoqctl cluster join`.
     pub join_token: Option<String>,
-    /// Which it shares with the replicas, instead of a token.
+    /// A secret shared with the replicas, as an alternative to a token.
     pub join_secret: Option<Secret>,
-    /// A node certificate instead of a token.
+    /// A node certificate, as an alternative to a token.
     pub identity: Option<IdentityFiles>,
-    /// A local directory that survives a restart of the process. It lets the next process prove that this one has exited,
-    /// so that fences need not wait for it. None by default.
+    /// A local directory that survives a restart of the process. It lets the next process prove that this one
+    /// has exited, so that fences need not wait for it. None by default.
     pub runtime_directory: Option<PathBuf>,
-    /// MQTT over TLS. Default: port 8883 of every address, IPv4 and IPv6.
+    /// Addresses for MQTT over TLS. Default: port 8883 on all interfaces, IPv4 and IPv6.
     pub tls_listen: Vec<SocketAddr>,
-    /// MQTT without TLS. None by default.
+    /// Addresses for MQTT over unencrypted TCP. None by default.
     pub tcp_listen: Vec<SocketAddr>,
-    /// MQTT over WebSocket. None by default.
+    /// Addresses for MQTT over unencrypted WebSocket. None by default.
     pub ws_listen: Vec<SocketAddr>,
-    /// MQTT over WebSocket and TLS. None by default.
+    /// Addresses for MQTT over secure WebSocket. None by default.
     pub wss_listen: Vec<SocketAddr>,
-    /// MQTT over QUIC, UDP. None by default.
+    /// UDP addresses for MQTT over QUIC. None by default.
     pub quic_listen: Vec<SocketAddr>,
-    /// May connections over QUIC have data streams beside the control stream, as many as [`Limits::quic_streams_max`] says?
-    /// Default: no.
+    /// Whether a QUIC connection may have up to [`Limits::quic_streams_max`] data streams in addition to the
+    /// control stream. Default: false.
     pub quic_multi_stream: bool,
-    /// Whether limits that nobody has set follow from the memory that the process may use.
+    /// Whether the default limits scale with the memory that is available to the process.
     pub limits_by_memory: bool,
-    /// Further listeners, each with settings of its own.
+    /// Additional listeners, each with its own settings.
     pub listeners: Vec<Listener>,
-    /// Path at which WebSockets are served. Default: `/mqtt`.
+    /// The URL path for WebSocket connections. Default: `/mqtt`.
     pub ws_path: String,
-    /// Values of Origin that are let in. Empty, the default: all. Clients that send none are no browsers and let in.
+    /// The allowed values of the `Origin` header. Empty, the default, allows all. Clients that send no
+    /// `Origin` are not browsers, and are always allowed.
     pub ws_origins: Vec<String>,
-    /// Does each connection begin with a header of the PROXY protocol, version 1 or 2? QUIC has none. Default: no.
+    /// Whether each connection starts with a PROXY protocol header, version 1 or 2. Does not apply to QUIC.
+    /// Default: false.
     pub proxy_protocol: bool,
-    /// Health and metrics. Default: port 7480 of every address.
+    /// The address for health checks and metrics. Default: port 7480 on all interfaces.
     pub http_listen: Option<SocketAddr>,
-    /// Server certificates, each with its chain: PEM, leaf first, or PKCS#12. A client is shown the one that is for the name
-    /// that it asks for (SNI), or else the first. Without any the control plane issues one.
+    /// Server certificate files, each with its chain, as PEM (leaf first) or PKCS#12. The node selects one by
+    /// SNI, and falls back to the first. If the list is empty, the control plane issues a certificate.
     pub tls_certificate: Vec<PathBuf>,
-    /// Private keys of `tls_certificate`, in the same order. Empty where each of those files holds its key as well.
+    /// The private keys for `tls_certificate`, in the same order. Empty if each of those files contains its
+    /// key.
     pub tls_key: Vec<PathBuf>,
-    /// Opens those of these files that are encrypted. Secret.
+    /// The secret passphrase for encrypted certificate and key files.
     pub tls_passphrase: Option<Passphrase>,
     /// DNS names and IP addresses of the certificate that the control plane issues. Default: the node's name.
     pub tls_names: Vec<String>,
-    /// Bytes of content in one TLS record to a client, 512 to 16,384, for devices with small buffers (RFC 6066 section 4).
-    /// Over TCP and WebSocket; QUIC has no records. `None`, the default: as large as TLS permits.
+    /// The maximum content size of a TLS record sent to clients, 512 to 16,384 bytes, for devices with small
+    /// buffers (RFC 6066 section 4). Does not apply to QUIC, which has no records. Default: the TLS maximum.
     pub tls_record_size_max: Option<usize>,
-    /// Where other broker nodes connect. Default: a port that is drawn, of every address. `None`: nowhere, and then messages stay on
-    /// this node.
+    /// The address for links from other broker nodes. Default: an ephemeral port on all interfaces. With
+    /// `None`, messages stay on this node.
     pub mesh_listen: Option<SocketAddr>,
-    /// Where they reach this node: `host`, or `host:port`. Default: the address of `mesh_listen`, or if that stands for all, the one
-    /// from which the node reaches the control plane.
+    /// The `host` or `host:port` at which other broker nodes reach this one. Default: the address of
+    /// `mesh_listen` or, if that is a wildcard, the local address used to reach the control plane.
     pub advertise: Option<String>,
-    /// How often `$SYS` figures are published. Default: every 10 seconds.
+    /// How often the `$SYS` topics are published. Default: every 10 seconds.
     pub sys_interval: Option<Duration>,
     /// How shared subscriptions choose the member that gets a message.
     pub shared_strategy: Strategy,
-    /// Threads that serve connections, 1 to 1024. `None`: one less than processors, and at least one. It is for the
-    /// program `revoq-broker`: a library runs in the runtime that it is started in.
+    /// Threads that serve connections, 1 to 1024. Default: the CPU count minus one, and at least one. Only
+    /// the `revoq-broker` binary uses this. As a library, the node runs on the caller's runtime.
     pub worker_threads: Option<usize>,
-    /// How clients are sent away before the node ends; by default all at once.
+    /// How clients are disconnected at shutdown. Default: all at once.
     pub drain: Drain,
-    /// What peers may use.
+    /// Resource limits and optional MQTT features.
     pub limits: Limits,
 }
 
-/// A node certificate in files.
+/// The files of a node certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityFiles {
-    /// The number that the cluster gave to this node.
+    /// The id that the cluster assigned to this node.
     pub node: u64,
     /// The certificate, PEM, leaf first.
     pub certificate: PathBuf,
-    /// Its key, PEM, PKCS#8.
+    /// The private key, PEM, PKCS#8.
     pub key: PathBuf,
-    /// The cluster authority, PEM.
+    /// The certificate of the cluster authority, PEM.
     pub authority: PathBuf,
 }
 
-/// Bounds of what peers can make grow. Each has a counter of what it refused.
+/// Limits on the resources that peers can consume. A metric counts how often each is hit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Connections of all kinds; more are closed at once.
+    /// The maximum connections across all listeners. Further ones are closed immediately.
     pub connections_max: usize,
-    /// Connections from one address; more are closed at once. Zero: no limit (many devices share a NAT address).
+    /// The maximum connections per address. Further ones are closed immediately. Zero means no limit, which
+    /// suits devices behind NAT.
     pub connections_per_address_max: usize,
-    /// New connections a second, a second's worth at once; more are closed at once. `None`: no limit.
+    /// The maximum new connections per second, which may all arrive in one burst. Further ones are closed
+    /// immediately. `None` means no limit.
     pub connect_rate_max: Option<u32>,
-    /// The same of one address, or one /64 of IPv6; more are closed before any handshake.
+    /// The maximum new connections per second from one IPv4 address or IPv6 /64. Further ones are closed
+    /// before the handshake.
     pub connect_rate_per_address_max: Option<u32>,
-    /// TLS handshakes at a time, those that wait for their first byte included; more are closed at once. High
-    /// enough that a thousand half-open ones do not keep a good one out.
+    /// The maximum concurrent TLS handshakes, including those that have not received a byte yet. Further ones
+    /// are closed immediately. The default is high enough that a thousand stalled handshakes do not block
+    /// other clients.
     pub handshakes_max: usize,
-    /// From accept to the end of the TLS handshake.
+    /// The time limit from accepting a connection to the end of the TLS handshake.
     pub handshake_timeout: Duration,
-    /// From there to CONNECT.
+    /// The time limit from the end of the handshake to CONNECT.
     pub connect_timeout: Duration,
-    /// Bytes of one MQTT packet.
+    /// The maximum size of an MQTT packet, in bytes.
     pub packet_size_max: u32,
-    /// Messages that wait for one client outside of its session; then QoS 0 is dropped, and QoS 1 and 2 disconnect it.
+    /// The maximum messages in a connection's mailbox, before they reach its session. Beyond it, QoS 0
+    /// messages are dropped, and a QoS 1 or 2 message disconnects the client.
     pub mailbox_messages_max: usize,
-    /// The same in bytes of payload.
+    /// The maximum size of the messages in a connection's mailbox, in bytes.
     pub mailbox_bytes_max: usize,
     /// The memory of the messages queued for all connected clients, in bytes. Beyond it, the clients with the
     /// largest queues are disconnected.
     pub outbound_bytes_max: usize,
-    /// Data streams of one connection over QUIC, 1 to [`revoq_session::DATA_STREAMS_MAX`]; the transport lets no more be opened.
+    /// The maximum data streams per QUIC connection, 1 to [`revoq_session::DATA_STREAMS_MAX`]. QUIC itself
+    /// enforces this.
     pub quic_streams_max: u32,
-    /// Sessions of clients that are away; one more ends with its connection.
+    /// The maximum sessions of offline clients. Further sessions end with their connection.
     pub sessions_away_max: usize,
-    /// What one session may use, and what is served. `packet_size_max` and `connect_timeout` above stand for its own.
+    /// Per-session limits and optional MQTT features. `packet_size_max` and `connect_timeout` above override
+    /// the corresponding fields.
     pub session: revoq_session::Config,
-    /// Bytes of messages that wait for all clients that are away; beyond that they are dropped.
+    /// The maximum bytes queued for all offline clients. Further messages are dropped.
     pub queued_bytes_max: usize,
-    /// Retained messages of one tenant; one more is delivered and not retained.
+    /// The maximum retained messages per tenant. Further messages are delivered, but not retained.
     pub retained_messages_max: usize,
-    /// The same in bytes of topic, properties and payload.
+    /// The maximum bytes of retained messages per tenant, counting topic, properties and payload.
     pub retained_bytes_max: usize,
-    /// Bytes that wait for one other broker node; of messages of QoS 0, half of it.
+    /// The maximum bytes queued for each other broker node. QoS 0 messages may use half of this.
     pub mesh_queue_bytes_max: usize,
-    /// Look-ups of certificates at the control plane at a time; clients beyond that are refused as busy.
+    /// The maximum concurrent credential lookups. Further lookups wait up to 10 seconds, and then the client
+    /// is refused as busy.
     pub lookups_max: usize,
-    /// Results of look-ups that are kept.
+    /// The maximum cached results for each kind of lookup.
     pub lookups_cached_max: usize,
-    /// Leaves whose chain was verified that are kept, so that resumed handshakes need not verify it again.
+    /// The maximum verified client certificates to cache, so that resumed handshakes need not verify the
+    /// chain again.
     pub identities_cached_max: usize,
 }
 
@@ -193,12 +205,13 @@ impl Default for Limits {
     }
 }
 
-/// The time that a node takes to send its clients away before it ends.
+/// How a node disconnects its clients at shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Drain {
-    /// Load balancers hear that the node is not ready, and may still send it clients: those are served for so long.
+    /// How long the node keeps accepting clients after it reports not ready, so that load balancers have time
+    /// to react.
     pub delay: Duration,
-    /// Then all clients are sent away within this time, as many each second.
+    /// The period after `delay` over which all clients are disconnected, at an even rate.
     pub duration: Duration,
 }
 
@@ -240,10 +253,12 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The command line of `revoq-broker`, the environment, and the file that they name, in this order of precedence.
+    /// Loads the configuration from the command line of `revoq-broker`, the environment and the configuration
+    /// file, in that order of precedence.
     ///
     /// # Errors
-    /// [`Error::Config`] and its like, which name file, key and value; `--help` comes as [`Error::CommandLine`].
+    /// [`Error::Config`] and related variants, which name the source, key and value. `--help` is returned as
+    /// [`Error::CommandLine`].
     pub fn from_command_line<I, T>(arguments: I) -> Result<Config, Error>
     where
         I: IntoIterator<Item = T>,
@@ -252,39 +267,39 @@ impl Config {
         load::load(arguments)
     }
 
-    /// Takes over what a file says, which need not be everything: [`Config::check`] tells what is missing in the end.
+    /// Applies the settings in a file, which may be incomplete. [`Config::check`] reports missing settings.
     ///
     /// # Errors
-    /// [`Error::Config`] and its like, which name file, key and value.
+    /// [`Error::Config`] and related variants, which name the file, key and value.
     pub fn read(&mut self, file: &Path) -> Result<(), Error> {
         load::read_file(self, file)
     }
 
-    /// The names of all keys, as they stand in a file.
+    /// Returns the names of all keys, as spelled in a file.
     pub fn keys() -> impl Iterator<Item = &'static str> {
         keys::keys().map(|key| key.name)
     }
 
-    /// What no single key can tell.
+    /// Checks that the required keys are set and are consistent with each other.
     ///
     /// # Errors
     /// [`Error::Incomplete`].
     pub fn check(&self) -> Result<(), Error> {
         let incomplete = |text: &str| Err(Error::Incomplete(text.to_owned()));
         if self.control_plane.is_empty() {
-            return incomplete("control_plane is missing: name at least one replica as host:port");
+            return incomplete("control_plane is missing: specify at least one replica as host:port");
         }
         let ways = [self.join_token.is_some(), self.join_secret.is_some(), self.identity.is_some()];
         if ways.iter().filter(|is_given| **is_given).count() != 1 {
             return incomplete(
-                "give either join_token, join_secret or the identity_ files: the node must be one of the cluster",
+                "set either join_token, join_secret or the identity_* keys to join the cluster, but only one",
             );
         }
         let (certificates, keys) = (self.tls_certificate.len(), self.tls_key.len());
-        // Whether files without a key beside them hold their own is seen when they are read.
+        // If no key files are given, each certificate file is checked for a key when it is read.
         if keys > 0 && certificates != keys {
             return incomplete(&format!(
-                "tls_certificate and tls_key go together, one key for each certificate: {certificates} and {keys} are given"
+                "tls_certificate and tls_key must list the same number of files, but {certificates} and {keys} are given"
             ));
         }
         self.check_listeners()

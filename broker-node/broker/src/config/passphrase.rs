@@ -9,38 +9,39 @@ use zeroize::Zeroizing;
 #[derive(Clone)]
 pub struct Passphrase {
     text: Zeroizing<String>,
-    /// Where it was read.
+    /// The file that the passphrase was read from, if any.
     file: Option<PathBuf>,
 }
 
 impl Passphrase {
-    /// Takes the text as it is, with its spaces.
+    /// Uses the text verbatim, including spaces.
     ///
     /// # Errors
-    /// What is wrong, where it is empty.
+    /// Returns a message if the text is empty.
     pub fn new(text: &str) -> Result<Passphrase, String> {
         if text.is_empty() {
-            return Err("it is empty: expected a passphrase".to_owned());
+            return Err("the passphrase is empty".to_owned());
         }
         Ok(Passphrase { text: Zeroizing::new(text.to_owned()), file: None })
     }
 
-    /// Reads a file with one line.
+    /// Reads the passphrase from a file that contains a single line.
     ///
     /// # Errors
-    /// What is wrong with the file. Its content is not repeated.
+    /// Returns a message if the file is unreadable, empty or has several lines. It never includes the
+    /// content.
     pub fn read(file: &Path) -> Result<Passphrase, String> {
         let content = Zeroizing::new(input::read(file).map_err(|error| error.to_string())?);
         let text = input::text(&content).map_err(|error| error.to_string())?;
         let text = Zeroizing::new(text.into_owned());
         let line = text.trim_end_matches('\n');
         if line.contains('\n') {
-            return Err("the file has several lines: write the passphrase alone".to_owned());
+            return Err("the file has several lines: it must contain only the passphrase".to_owned());
         }
         Ok(Passphrase { file: Some(file.to_owned()), ..Passphrase::new(line)? })
     }
 
-    /// As its file has it now. A pipe can be read only once.
+    /// Rereads the passphrase if it came from a regular file. A pipe can be read only once.
     pub(crate) fn latest(&self) -> Result<Passphrase, String> {
         match &self.file {
             Some(file) if file.is_file() => Passphrase::read(file),
@@ -58,7 +59,7 @@ impl Passphrase {
 }
 
 impl std::fmt::Debug for Passphrase {
-    // It stays out of logs.
+    // Keep the passphrase out of logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Passphrase(..)")
     }

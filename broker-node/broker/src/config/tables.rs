@@ -1,4 +1,4 @@
-//! `[[listener]]` of the file: listeners with settings of their own.
+//! Parses the `[[listener]]` tables of the configuration file.
 
 use std::net::SocketAddr;
 
@@ -11,11 +11,11 @@ use crate::error::Error;
 const KEYS: &str =
     "kind, listen, path, origins, proxy_protocol, multi_stream, topic_token, topic_token_required";
 
-/// Where the tables stand, for errors.
+/// The location of a table, for error messages.
 struct Place<'a> {
     /// The file.
     origin: &'a str,
-    /// Which table, from 1.
+    /// The position of the table, starting at 1.
     number: usize,
 }
 
@@ -27,12 +27,12 @@ impl Place<'_> {
     }
 }
 
-/// What the file holds as `listener`.
+/// Parses the value of the `listener` key.
 pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<Listener>, Error> {
     let tables =
         value.as_array().map(|tables| tables.iter().map(Value::as_table).collect::<Option<Vec<_>>>());
     let Some(Some(tables)) = tables else {
-        let problem = "expected tables, each under a heading [[listener]]".to_owned();
+        let problem = "expected [[listener]] tables".to_owned();
         let value = value.type_str().to_owned();
         return Err(Error::Config { origin: origin.to_owned(), key: "listener".to_owned(), value, problem });
     };
@@ -43,7 +43,7 @@ pub(super) fn read(value: &Value, origin: &str) -> Result<Vec<Listener>, Error> 
     Ok(listeners)
 }
 
-/// One table: a listener for each of its addresses.
+/// Parses one table, and returns a listener for each of its addresses.
 fn read_table(table: &toml::Table, place: &Place<'_>) -> Result<Vec<Listener>, Error> {
     let mut kind: Option<ListenerKind> = None;
     let mut addresses: Vec<SocketAddr> = Vec::new();
@@ -63,32 +63,32 @@ fn read_table(table: &toml::Table, place: &Place<'_>) -> Result<Vec<Listener>, E
             "topic_token" => parse(&text).map(|read| topic_token = Some(read)),
             "topic_token_required" => truth(&text).map(|read| topic_token_required = read),
             "origins" => origins(&text).map(|read| allowed = Some(read)),
-            _ => Err(format!("unknown key; known are {KEYS}")),
+            _ => Err(format!("unknown key; valid keys are {KEYS}")),
         };
         read.map_err(|problem| place.wrong(key, &text, problem))?;
     }
     let kind = kind.ok_or_else(|| {
-        place.wrong("kind", "", "it is missing: expected one of ".to_owned() + &ListenerKind::names())
+        place.wrong("kind", "", "the key is missing: expected one of ".to_owned() + &ListenerKind::names())
     })?;
     if !table.contains_key("listen") {
-        return Err(place.wrong("listen", "", "it is missing: expected address:port".to_owned()));
+        return Err(place.wrong("listen", "", "the key is missing: expected address:port".to_owned()));
     }
     if let Some(key) =
         ["path", "origins"].into_iter().find(|key| table.contains_key(*key) && !kind.is_websocket())
     {
-        return Err(place.wrong(key, "", format!("only kinds ws and wss have it, not {}", kind.name())));
+        return Err(place.wrong(key, "", format!("only kinds ws and wss support this, not {}", kind.name())));
     }
     if kind == ListenerKind::Quic && proxy_protocol == Some(true) {
-        return Err(place.wrong("proxy_protocol", "true", "there is no PROXY protocol for QUIC".to_owned()));
+        return Err(place.wrong("proxy_protocol", "true", "QUIC listeners do not support this".to_owned()));
     }
     if kind == ListenerKind::Quic && topic_token.is_some() {
-        return Err(place.wrong("topic_token", "", "all kinds have it but quic".to_owned()));
+        return Err(place.wrong("topic_token", "", "QUIC listeners do not support this".to_owned()));
     }
     if topic_token_required && topic_token.is_none() {
         return Err(place.wrong("topic_token_required", "true", "set topic_token too".to_owned()));
     }
     if kind != ListenerKind::Quic && multi_stream.is_some() {
-        let problem = format!("only kind quic has it, not {}", kind.name());
+        let problem = format!("only kind quic supports this, not {}", kind.name());
         return Err(place.wrong("multi_stream", "", problem));
     }
     let listener = |address| Listener {

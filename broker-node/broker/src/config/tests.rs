@@ -12,12 +12,12 @@ fn token() -> String {
 
 fn file(content: impl AsRef<[u8]>) -> tempfile::NamedTempFile {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
-    file.write_all(content.as_ref()).expect("it is written");
+    file.write_all(content.as_ref()).expect("the write succeeds");
     file
 }
 
 #[test]
-fn flags_win_over_the_file() {
+fn flags_override_the_file() {
     let text = format!(
         "name = \"from-file\"\ncontrol_plane = [\"a:1\", \"b:2\"]\njoin_token = {:?}\ntcp_listen = \"127.0.0.1:1883\"\n\
          handshakes_max = 9\nconnect_timeout = \"500ms\"\nshared_strategy = \"sticky\"\n\
@@ -27,7 +27,7 @@ fn flags_win_over_the_file() {
     let file = file(&text);
     let path = file.path().to_str().expect("a path in UTF-8");
     let config =
-        load(&["--config", path, "--name", "from-flag", "--http-listen", "off"]).expect("it is complete");
+        load(&["--config", path, "--name", "from-flag", "--http-listen", "off"]).expect("a valid config");
     assert_eq!(config.name, "from-flag");
     assert_eq!(config.control_plane, ["a:1", "b:2"]);
     assert_eq!(config.tls_listen, [everywhere(8883)]);
@@ -93,11 +93,11 @@ fn each_wrong_value_is_refused_with_its_flag() {
 }
 
 #[test]
-fn figures_can_be_switched_off() {
+fn sys_topics_can_be_disabled() {
     let token = token();
     let needed = ["--name", "n", "--control-plane", "a:1", "--join-token", &token];
     for (value, expected) in [("off", None), ("0", None), ("500ms", Some(Duration::from_millis(500)))] {
-        let config = load(&[&needed[..], &["--sys-interval", value]].concat()).expect("it is complete");
+        let config = load(&[&needed[..], &["--sys-interval", value]].concat()).expect("a valid config");
         assert_eq!(config.sys_interval, expected, "{value}");
     }
 }
@@ -106,73 +106,73 @@ fn figures_can_be_switched_off() {
 fn tls_records_can_be_made_small() {
     let token = token();
     let needed = ["--name", "n", "--control-plane", "a:1", "--join-token", &token];
-    assert_eq!(load(&needed).expect("it is complete").tls_record_size_max, None);
+    assert_eq!(load(&needed).expect("a valid config").tls_record_size_max, None);
     for (value, expected) in [("off", None), ("512", Some(512)), ("16384", Some(16_384))] {
         let config =
-            load(&[&needed[..], &["--tls-record-size-max", value]].concat()).expect("it is complete");
+            load(&[&needed[..], &["--tls-record-size-max", value]].concat()).expect("a valid config");
         assert_eq!(config.tls_record_size_max, expected, "{value}");
     }
 }
 
 #[test]
-fn a_wrong_token_is_not_repeated() {
+fn a_token_is_redacted_in_errors_and_debug_output() {
     let error = load(&["--join-token", "revoq1.secret"]).expect_err("not a token").to_string();
     assert!(error.contains("--join-token") && !error.contains("revoq1.secret"), "{error}");
     assert!(!format!("{:?}", Config { join_token: Some(token()), ..Config::default() }).contains("revoq1"));
 }
 
 #[test]
-fn the_passphrase_comes_from_a_value_or_a_file_and_is_not_repeated() {
+fn the_passphrase_comes_from_a_value_or_a_file_and_is_redacted() {
     let token = token();
     let needed = ["--name", "n", "--control-plane", "a:1", "--join-token", &token];
     let load = |others: &[&str]| load(&[&needed[..], others].concat());
     let text = |config: Config| config.tls_passphrase.map(|passphrase| passphrase.text().to_owned());
     let [one, lines, empty] = [" open sesame \r\n", "open\nsesame\n", "\n"].map(file);
-    let [one, lines, empty] = [&one, &lines, &empty].map(|file| file.path().to_str().expect("in UTF-8"));
-    assert_eq!(text(load(&[]).expect("none is needed")), None);
-    let given = load(&["--tls-passphrase", "open sesame"]).expect("it is complete");
+    let [one, lines, empty] = [&one, &lines, &empty].map(|file| file.path().to_str().expect("a UTF-8 path"));
+    assert_eq!(text(load(&[]).expect("the passphrase is optional")), None);
+    let given = load(&["--tls-passphrase", "open sesame"]).expect("a valid config");
     assert!(!format!("{given:?}{:?}", given.tls_passphrase).contains("sesame"));
     assert_eq!(text(given).as_deref(), Some("open sesame"));
-    let given = load(&["--tls-passphrase-file", one]).expect("it is complete");
+    let given = load(&["--tls-passphrase-file", one]).expect("a valid config");
     assert_eq!(text(given).as_deref(), Some(" open sesame "));
     for (arguments, expected) in [
         (&["--tls-passphrase-file", lines][..], "several lines"),
-        (&["--tls-passphrase-file", empty], "it is empty"),
+        (&["--tls-passphrase-file", empty], "passphrase is empty"),
         (&["--tls-passphrase-file", "/nonexistent/passphrase"], "No such file"),
-        (&["--tls-passphrase", ""], "it is empty"),
-        (&["--tls-passphrase", "open sesame", "--tls-passphrase-file", one], "give one of the two"),
+        (&["--tls-passphrase", ""], "passphrase is empty"),
+        (&["--tls-passphrase", "open sesame", "--tls-passphrase-file", one], "only one of the two"),
     ] {
         let error = load(arguments).expect_err(expected).to_string();
         assert!(error.contains(expected) && error.contains("--tls-passphrase"), "{error}");
         assert!(!error.contains("sesame"), "{error}");
     }
     let config = file(format!("tls_passphrase_file = {lines:?}"));
-    let config = config.path().to_str().expect("in UTF-8");
+    let config = config.path().to_str().expect("a UTF-8 path");
     assert!(load(&["--config", config]).is_err());
     let config = file(format!("tls_passphrase_file = {one:?}"));
-    let config = config.path().to_str().expect("in UTF-8");
+    let config = config.path().to_str().expect("a UTF-8 path");
     let other = file("another");
-    let other = other.path().to_str().expect("in UTF-8");
-    let given = load(&["--config", config, "--tls-passphrase-file", other]).expect("a flag wins");
+    let other = other.path().to_str().expect("a UTF-8 path");
+    let given = load(&["--config", config, "--tls-passphrase-file", other]).expect("the flag overrides");
     assert_eq!(text(given).as_deref(), Some("another"));
 }
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
 #[test]
-fn what_is_missing_is_said() {
+fn missing_and_conflicting_keys_are_reported() {
     let token = token();
     let good = ["--name", "n", "--control-plane", "a:1", "--join-token", &token];
-    load(&good).expect("it is complete");
+    load(&good).expect("a valid config");
     for (arguments, expected) in [
         (&good[..2], "control_plane is missing"),
         (&good[..4], "either join_token, join_secret or the identity_"),
         (&[&good[..], &["--tls-key", "k"]].concat()[..], "0 and 1 are given"),
         (&[&good[..], &["--tls-certificate", "a,b", "--tls-key", "k"]].concat()[..], "2 and 1 are given"),
-        (&[&good[..], &["--tls-listen", "off"]].concat()[..], "no listener is on"),
+        (&[&good[..], &["--tls-listen", "off"]].concat()[..], "no listener is enabled"),
         (&[&good[..], &["--identity-node", "3"]].concat()[..], "either join_token, "),
         (&[&good[..], &["--join-secret", SECRET]].concat()[..], "either join_token, "),
-        (&[&good[..4], &["--identity-node", "3"]].concat()[..], "go together"),
+        (&[&good[..4], &["--identity-node", "3"]].concat()[..], "must all be set"),
     ] {
         let error = load(arguments).expect_err(expected).to_string();
         assert!(error.contains(expected), "{error}");
@@ -186,7 +186,7 @@ fn load_file(text: &str) -> Result<Config, Error> {
 }
 
 #[test]
-fn a_key_takes_several_addresses_and_tables_their_own_settings() {
+fn keys_accept_several_addresses_and_tables_have_their_own_settings() {
     let text = r#"
         tls_listen = ["192.0.2.1:8883", "[::]:8883"]
         ws_listen = "127.0.0.1:8083"
@@ -206,7 +206,7 @@ fn a_key_takes_several_addresses_and_tables_their_own_settings() {
         listen = "127.0.0.1:14567"
         multi_stream = true
     "#;
-    let listeners = load_file(text).expect("it is complete").all_listeners();
+    let listeners = load_file(text).expect("a valid config").all_listeners();
     let shown: Vec<_> =
         listeners.iter().map(|each| format!("{} {}", each.kind.name(), each.address)).collect();
     let expected = [
@@ -224,13 +224,13 @@ fn a_key_takes_several_addresses_and_tables_their_own_settings() {
     assert_eq!(listeners[4].proxy_protocol, Some(true));
     assert_eq!((listeners[5].multi_stream, listeners[6].multi_stream), (None, Some(true)));
     assert_eq!(listeners[5].topic_token, "kp1/+/+/{token}/#".parse().ok());
-    assert_eq!((&listeners[2].path, &listeners[5].origins), (&None, &None), "as the keys say");
+    assert_eq!((&listeners[2].path, &listeners[5].origins), (&None, &None), "the defaults apply");
 }
 
 #[test]
 fn tables_replace_the_default_and_nothing_else() {
     let table = "[[listener]]\nkind = \"tcp\"\nlisten = \"127.0.0.1:1883\"\n";
-    let count = |text: &str| load_file(text).expect("it is complete").all_listeners().len();
+    let count = |text: &str| load_file(text).expect("a valid config").all_listeners().len();
     assert_eq!(count(""), 1);
     assert_eq!(count(table), 1);
     assert_eq!(count(&format!("tls_listen = \"127.0.0.1:8883\"\n{table}")), 2);
@@ -252,7 +252,7 @@ fn errors_of_tables_name_file_table_key_and_value() {
         ("kind = \"quic\"\nlisten = \"127.0.0.1:1\"\nproxy_protocol = true", &["proxy_protocol", "QUIC"]),
         (
             "kind = \"quic\"\nlisten = \"127.0.0.1:1\"\ntopic_token = \"{token}\"",
-            &["topic_token", "but quic"],
+            &["topic_token", "QUIC listeners"],
         ),
         (
             "kind = \"tls\"\nlisten = \"127.0.0.1:1\"\ntopic_token = \"a/#\"",
@@ -276,7 +276,7 @@ fn errors_of_tables_name_file_table_key_and_value() {
 }
 
 #[test]
-fn a_file_is_the_same_in_each_form_in_which_it_is_saved() {
+fn files_are_read_in_any_supported_encoding_and_line_ending() {
     let token = token();
     let plain = format!(
         "# Ger\u{e4}t\nname = \"n\"\ncontrol_plane = \"a:1\"\njoin_token = {token:?}\nconnect_timeout = \"1m 30s\"\n"
@@ -295,15 +295,15 @@ fn a_file_is_the_same_in_each_form_in_which_it_is_saved() {
         plain.replace('\n', "\r").into_bytes(),
         utf16(&plain),
     ] {
-        let config = load("--config", &saved, &[]).expect("it is complete");
+        let config = load("--config", &saved, &[]).expect("a valid config");
         assert_eq!((config.name.as_str(), config.join_token.as_ref()), ("n", Some(&token)), "{saved:?}");
         assert_eq!(config.limits.connect_timeout, Duration::from_secs(90));
     }
     let others = ["--name", "n", "--control-plane", "a:1"];
-    let config = load("--join-token-file", &utf16(&format!("{token}\r\n")), &others).expect("it is complete");
+    let config = load("--join-token-file", &utf16(&format!("{token}\r\n")), &others).expect("a valid config");
     assert_eq!(config.join_token, Some(token));
     let error =
-        load("--config", b"name = \"n\"\n# Ger\xe4t\n", &[]).expect_err("in no named encoding").to_string();
+        load("--config", b"name = \"n\"\n# Ger\xe4t\n", &[]).expect_err("an unknown encoding").to_string();
     assert!(error.contains("line 2 is neither UTF-8"), "{error}");
     let error = load("--config", b"name = \"n\"\njoin_token = revoq1.secret\n", &[])
         .expect_err("no quotes")
@@ -312,7 +312,7 @@ fn a_file_is_the_same_in_each_form_in_which_it_is_saved() {
 }
 
 #[test]
-fn one_rule_for_durations() {
+fn durations_share_one_syntax() {
     let token = token();
     let needed = ["--name", "n", "--control-plane", "a:1", "--join-token", &token];
     let load = |flag: &str, value: &str| load(&[&needed[..], &[flag, value]].concat());

@@ -1,17 +1,17 @@
-//! Where topics hold a client's token: `kp1/+/+/{token}/#`.
+//! Topic patterns that contain a client's token, such as `kp1/+/+/{token}/#`.
 
 use std::str::FromStr;
 
 const TOKEN: &str = "{token}";
 
-/// A filter of topics, one level of which is the token of whoever publishes there.
+/// A topic filter in which one level is the publishing client's token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicToken {
     levels: Vec<String>,
 }
 
 impl TopicToken {
-    /// The token in a topic, or in a filter of the same form; `None` if it has another form.
+    /// Extracts the token from a topic or filter. Returns `None` if it does not match the pattern.
     #[must_use]
     pub fn token<'t>(&self, topic: &'t str) -> Option<&'t str> {
         let (mut levels, mut token) = (topic.split('/'), None);
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_found_where_the_form_has_them() {
+    fn tokens_are_extracted_from_matching_topics() {
         for (form, topic, token) in [
             ("kp1/+/+/{token}/#", "kp1/app-v1/dcx/secret/json", Some("secret")),
             ("kp1/+/+/{token}/#", "kp1/app-v1/dcx/secret", Some("secret")),
@@ -85,13 +85,13 @@ mod tests {
             ("devices/{token}/up", "devices/secret/down", None),
             ("devices/{token}/up", "", None),
         ] {
-            let form: TopicToken = form.parse().expect("a form");
+            let form: TopicToken = form.parse().expect("a pattern");
             assert_eq!(form.token(topic), token, "{topic} by {form:?}");
         }
     }
 
     #[test]
-    fn forms_have_one_token_and_are_filters() {
+    fn a_pattern_must_be_a_filter_with_exactly_one_token() {
         for text in
             ["", "kp1/#", "{token}/{token}", "#/{token}", "a{token}", "{Token}", "{token}/a+", "{token}/b#"]
         {

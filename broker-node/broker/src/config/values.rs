@@ -1,4 +1,4 @@
-//! How the text of a value is read.
+//! Parsers for configuration values.
 
 use std::fmt::Display;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -27,10 +27,10 @@ pub(super) fn positive(text: &str) -> Result<usize, String> {
     }
 }
 
-/// One or more addresses, or none: `off`.
+/// Parses one or more addresses, or `off` for none.
 pub(super) fn listen(text: &str) -> Result<Vec<SocketAddr>, String> {
     let wrong =
-        || "expected address:port, such as 0.0.0.0:8883 or [::]:8883, several of them, or off".to_owned();
+        || "expected off, or one or more address:port values such as 0.0.0.0:8883 or [::]:8883".to_owned();
     if text.trim() == "off" {
         return Ok(Vec::new());
     }
@@ -47,7 +47,7 @@ pub(super) fn one_address(text: &str) -> Result<Option<SocketAddr>, String> {
     }
 }
 
-/// A host, or `host:port`; an IPv6 address may stand alone.
+/// Parses `host` or `host:port`. An IPv6 address without a port needs no brackets.
 pub(super) fn advertised(text: &str) -> Result<Option<String>, String> {
     let text = text.trim();
     match check_address(&with_port(text, 1)) {
@@ -56,7 +56,7 @@ pub(super) fn advertised(text: &str) -> Result<Option<String>, String> {
     }
 }
 
-/// `host:port` of an [`advertised`] value: with this port, unless it has one.
+/// Appends `port` to an [`advertised`] value, unless it already has one.
 pub(crate) fn with_port(advertised: &str, port: u16) -> String {
     match advertised.parse::<Ipv6Addr>() {
         Ok(address) => format!("[{address}]:{port}"),
@@ -65,7 +65,7 @@ pub(crate) fn with_port(advertised: &str, port: u16) -> String {
     }
 }
 
-/// The path of a URL, as a client writes it.
+/// Parses a URL path, in the encoded form that clients send.
 pub(super) fn url_path(text: &str) -> Result<String, String> {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"?#".contains(&byte);
     if text.starts_with('/') && text.bytes().all(is_plain) {
@@ -75,7 +75,7 @@ pub(super) fn url_path(text: &str) -> Result<String, String> {
     }
 }
 
-/// As browsers send them, RFC 6454 section 6.2.
+/// Parses origins in the form that browsers send (RFC 6454 section 6.2).
 pub(super) fn origins(text: &str) -> Result<Vec<String>, String> {
     let origins = list(text);
     let is_origin = |origin: &String| {
@@ -87,7 +87,7 @@ pub(super) fn origins(text: &str) -> Result<Vec<String>, String> {
             })
     };
     match origins.iter().find(|origin| !is_origin(origin)) {
-        Some(origin) => Err(format!("{origin:?} is no origin: expected such as https://console.example.com")),
+        Some(origin) => Err(format!("{origin:?} is not an origin such as https://console.example.com")),
         None => Ok(origins),
     }
 }
@@ -102,7 +102,7 @@ pub(super) fn path(text: &str) -> Result<PathBuf, String> {
 
 pub(super) fn paths(text: &str) -> Result<Vec<PathBuf>, String> {
     let paths: Vec<_> = list(text).into_iter().map(PathBuf::from).collect();
-    if paths.is_empty() { Err("expected a path, or several".to_owned()) } else { Ok(paths) }
+    if paths.is_empty() { Err("expected one or more paths".to_owned()) } else { Ok(paths) }
 }
 
 pub(super) fn list(text: &str) -> Vec<String> {
@@ -117,7 +117,7 @@ pub(super) fn addresses(text: &str) -> Result<Vec<String>, String> {
     if addresses.is_empty() { Err("expected at least one host:port".to_owned()) } else { Ok(addresses) }
 }
 
-/// Whole seconds for MQTT.
+/// Parses a session expiry interval into whole seconds, as MQTT represents it.
 pub(super) fn expiry(text: &str) -> Result<u32, String> {
     match text.trim() {
         "never" => Ok(u32::MAX),
@@ -135,13 +135,13 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A time that may be none, and that somebody waits for.
+/// Parses a delay from zero to one hour.
 pub(super) fn pause(text: &str) -> Result<Duration, String> {
     let time = if text.trim() == "0" { Duration::ZERO } else { revoq_credentials::duration::parse(text)? };
     if time > PAUSE_MAX { Err("expected at most 1h".to_owned()) } else { Ok(time) }
 }
 
-/// The text that a flag would have.
+/// Converts a TOML value to the text of the equivalent flag.
 pub(super) fn flatten(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),

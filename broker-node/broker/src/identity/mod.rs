@@ -1,5 +1,5 @@
-//! The node's identity in the cluster: a certificate from files, or one obtained with a join token, whose key never leaves
-//! memory.
+//! The node's identity in the cluster: a certificate from files, or one obtained with a join token, whose key
+//! never leaves memory.
 
 mod predecessors;
 mod runtime_directory;
@@ -46,7 +46,7 @@ pub(crate) async fn obtain(config: &Config) -> Result<Member, Error> {
         (None, Some(token), _) => join(config, &token.parse()?, directory).await,
         (None, None, Some(secret)) => join(config, &invitation(config, secret).await?, directory).await,
         (None, None, None) => {
-            Err(Error::Incomplete("neither a join token nor a node certificate is given".to_owned()))
+            Err(Error::Incomplete("neither a join token nor a node certificate is set".to_owned()))
         }
     }
 }
@@ -91,7 +91,8 @@ fn common_name(identity: &Identity) -> Result<Option<String>, Error> {
     Ok(fields.and_then(|fields| fields.value(&Field::Subject("CN".to_owned())).map(str::to_owned)))
 }
 
-/// Joins in two steps. The first changes nothing and the second is idempotent, so a lost response cannot waste the token.
+/// Joins in two steps. The first changes nothing and the second is idempotent, so a lost response cannot
+/// waste the token.
 async fn join(
     config: &Config,
     token: &JoinToken,
@@ -122,7 +123,7 @@ async fn join(
         _ => Ok(()),
     };
     let mut response = ask(&channel, &request).await?;
-    // Before the node exists, so that no crash can leave a node without a proof.
+    // Write the proof before the node exists, so that no crash can leave a node without one.
     deposit(&response)?;
     if !response.offer.is_empty() {
         (request.prepare, request.offer) = (false, response.offer);
@@ -135,7 +136,7 @@ async fn join(
     }
     if response.cluster_authority[..] != token.authority_der[..] {
         return Err(Error::Join(
-            "the cluster answers with another authority than the token names".to_owned(),
+            "the cluster's CA certificate differs from the one in the token".to_owned(),
         ));
     }
     tracing::info!(node = response.node, cluster = %response.cluster, "joined");
@@ -196,5 +197,5 @@ fn is_final(status: &Status) -> bool {
 }
 
 fn own(error: &rcgen::Error) -> Error {
-    Error::Certificate { what: "the node's own key and request".to_owned(), problem: error.to_string() }
+    Error::Certificate { what: "the node's key and signing request".to_owned(), problem: error.to_string() }
 }

@@ -1,6 +1,7 @@
 //! Reports the exit of earlier processes to the control plane, so that fences stop waiting for them.
 //!
-//! A file is deleted only after its report is committed. If this process crashes first, its successor reports both.
+//! A file is deleted only after its report is committed. If this process crashes first, its successor reports
+//! both.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -17,7 +18,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until the directory has no file of another process. A predecessor may still be exiting when this process starts.
+/// Runs until the directory has no file of another process. A predecessor may still be exiting when this
+/// process starts.
 pub(crate) async fn report_exits(directory: RuntimeDirectory, channel: ControlChannel) {
     let (mut pause, mut has_warned) = (PAUSE_MIN, false);
     loop {
@@ -59,7 +61,7 @@ async fn handle(evidence: io::Result<Evidence>, path: &Path, channel: &ControlCh
     let file = path.display();
     match evidence? {
         Evidence::Locked => return Ok(true),
-        // Routine after a reboot, if the directory is on disk.
+        // This is normal after a reboot, if the directory is on disk.
         Evidence::Invalid => tracing::info!(
             %file,
             "discarding an exit proof that was copied or is from another boot; fences wait for that node if it did not stop normally"

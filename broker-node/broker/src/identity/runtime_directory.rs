@@ -1,13 +1,14 @@
 //! The runtime directory, in which a process leaves the proof of its own exit for its successor.
 //!
-//! Each process that joins writes its [`ExitProof`] to a file of its own, and holds an exclusive `flock` on that file until
-//! it exits. A proof may be used only if the file is unlocked *and* is the very file that was locked, because a copy is
-//! always unlocked. Each file therefore begins with its own identity: the kernel's boot id, and its device, inode number
-//! and birth time.
+//! Each process that joins writes its [`ExitProof`] to a file of its own, and holds an exclusive `flock` on
+//! that file until it exits. A proof may be used only if the file is unlocked *and* is the very file that was
+//! locked, because a copy is always unlocked. Each file therefore begins with its own identity: the kernel's
+//! boot id, and its device, inode number and birth time.
 //!
-//! With an equal boot id, the writer ran on this kernel. While it runs it keeps the inode open, so no other file can have
-//! the same device and inode number, even if the original was deleted. The birth time covers inode numbers that wrap
-//! around. A file from another boot proves nothing: a reboot looks the same as a cloned disk whose original still runs.
+//! With an equal boot id, the writer ran on this kernel. While it runs it keeps the inode open, so no other
+//! file can have the same device and inode number, even if the original was deleted. The birth time covers
+//! inode numbers that wrap around. A file from another boot proves nothing: a reboot looks the same as a
+//! cloned disk whose original still runs.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read as _, Write as _};
@@ -25,8 +26,8 @@ const EXTENSION: &str = "proof";
 /// A proof file has about 700 bytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
 
-/// The `statfs` types of the file systems whose locks and inode numbers this kernel manages itself. A network or FUSE file
-/// system can lose the lock of a running process.
+/// The `statfs` types of the file systems whose locks and inode numbers this kernel manages itself. A network
+/// or FUSE file system can lose the lock of a running process.
 const LOCAL_FILE_SYSTEMS: [u32; 8] = [
     0x0102_1994, // tmpfs
     0x0000_ef53, // ext2, ext3, ext4
@@ -59,7 +60,8 @@ pub(super) enum Evidence {
 }
 
 impl RuntimeDirectory {
-    /// Creates the directory if necessary. Returns `None`, with a warning, if its file system cannot prove an exit.
+    /// Creates the directory if necessary. Returns `None`, with a warning, if its file system cannot prove an
+    /// exit.
     pub(crate) fn open(path: &Path) -> Result<Option<RuntimeDirectory>, Error> {
         let failed = |source| unusable(path, source);
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
@@ -86,14 +88,15 @@ impl RuntimeDirectory {
     /// Writes the proof of this process's exit, and locks it until the process exits.
     pub(super) fn deposit(&mut self, proof: &ExitProof) -> Result<(), Error> {
         let (path, file) = self.write_locked(proof).map_err(|source| unusable(&self.path, source))?;
-        // Only the kernel may release the lock: connection tasks can outlive any value that would own the file.
+        // Only the kernel may release the lock: connection tasks can outlive any value that would own the
+        // file.
         std::mem::forget(file);
         self.own.push(path);
         Ok(())
     }
 
-    /// The file gets its final name only when it is locked and complete. It needs no `fsync`, because it is useless after
-    /// a reboot.
+    /// The file gets its final name only when it is locked and complete. It needs no `fsync`, because it is
+    /// useless after a reboot.
     fn write_locked(&self, proof: &ExitProof) -> io::Result<(PathBuf, File)> {
         let draft = self.path.join(format!("{:032x}", rand::random::<u128>()));
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
@@ -122,10 +125,11 @@ impl RuntimeDirectory {
         Ok(paths)
     }
 
-    /// The lock, the identity and the content all come from one descriptor, so replacing the file cannot mix them.
+    /// The lock, the identity and the content all come from one descriptor, so replacing the file cannot mix
+    /// them.
     pub(super) fn examine(&self, path: &Path) -> io::Result<Evidence> {
         let file = File::open(path)?;
-        // Shared, so that two successors do not take each other for the writer.
+        // Take a shared lock, so that two successors do not mistake each other for the writer.
         match file.try_lock_shared() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Ok(Evidence::Locked),

@@ -16,17 +16,17 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 fn opened(sockets: &[(Listener, Bound)]) -> Vec<TcpListener> {
     let tcp = sockets.iter().filter_map(|(_, socket)| match socket {
-        Bound::Tcp(socket) => Some(listen(socket).expect("nobody else listens")),
+        Bound::Tcp(socket) => Some(listen(socket).expect("no other listener")),
         Bound::Udp(_) => None,
     });
     tcp.collect()
 }
 
 #[tokio::test]
-async fn both_families_share_a_port_and_an_ipv6_socket_alone_takes_both() {
+async fn ipv4_and_ipv6_share_a_port_and_a_lone_ipv6_socket_is_dual_stack() {
     let free = || std::net::TcpListener::bind("[::]:0").and_then(|socket| socket.local_addr());
     let Ok(port) = free().map(|address| address.port()) else {
-        eprintln!("this machine has no IPv6");
+        eprintln!("skipped: IPv6 is unavailable");
         return;
     };
     let bind = |addresses: &[&str]| {
@@ -35,29 +35,29 @@ async fn both_families_share_a_port_and_an_ipv6_socket_alone_takes_both() {
         Sockets::bind(&config).map(|sockets| sockets.mqtt)
     };
     let reaches = |host: &str| TcpStream::connect(format!("{host}:{port}")).is_ok();
-    let both = bind(&["127.0.0.1", "[::]"]).expect("each takes its own");
-    assert!(!reaches("127.0.0.1") && !reaches("[::1]"), "clients are refused until it is open");
-    assert!(bind(&["[::1]"]).is_err(), "it is taken, though nobody listens yet");
+    let both = bind(&["127.0.0.1", "[::]"]).expect("one socket per family");
+    assert!(!reaches("127.0.0.1") && !reaches("[::1]"), "clients are refused until the sockets listen");
+    assert!(bind(&["[::1]"]).is_err(), "the port is taken before the socket listens");
     let listening = opened(&both);
     assert_eq!(listening.len(), 2);
     assert!(reaches("127.0.0.1") && reaches("[::1]"));
-    assert!(bind(&["[::1]"]).is_err(), "it is taken");
+    assert!(bind(&["[::1]"]).is_err(), "the port is taken");
     drop((both, listening));
-    let alone = bind(&["[::]"]).expect("it is free again");
+    let alone = bind(&["[::]"]).expect("the port is free again");
     let _listening = opened(&alone);
     assert!(reaches("127.0.0.1") && reaches("[::1]"));
 }
 
 #[tokio::test]
-async fn what_is_accepted_sends_small_packets_at_once_and_does_not_keep_the_port() {
+async fn accepted_sockets_have_nodelay_and_do_not_block_rebinding() {
     let listener = bind("a test", "127.0.0.1:0".parse().expect("an address"), false).expect("a port is free");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("a bound socket");
     let (client, accepted) = tokio::join!(tokio::net::TcpStream::connect(address), listener.accept());
-    let accepted = accepted.expect("it is accepted").0;
-    assert!(accepted.nodelay().expect("it is a socket"));
+    let accepted = accepted.expect("an accepted socket").0;
+    assert!(accepted.nodelay().expect("the option is readable"));
     // The side that closes first stays in TIME-WAIT for a minute (RFC 9293 section 3.6.1).
     drop((accepted, listener));
-    drop(client.expect("it listens"));
+    drop(client.expect("the client connects"));
     bind("a test", address, false).expect("the next process gets the port");
 }
 
@@ -67,11 +67,11 @@ async fn until(what: &str, is_true: impl Fn() -> bool) {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "{what} does not come true");
+    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "timed out waiting for: {what}");
 }
 
 #[tokio::test]
-async fn listeners_open_when_clients_would_be_let_in_and_stay_open() {
+async fn listeners_open_when_the_node_is_ready_and_stay_open() {
     let free = || vec!["127.0.0.1:0".parse().expect("an address")];
     let config = Config {
         tcp_listen: free(),
@@ -85,28 +85,28 @@ async fn listeners_open_when_clients_would_be_let_in_and_stay_open() {
     let sockets = Sockets::bind(&config).expect("free ports");
     let address = |kind| {
         let addresses = sockets.addresses();
-        addresses.into_iter().find(|(served, _)| *served == kind).expect("it is bound").1
+        addresses.into_iter().find(|(served, _)| *served == kind).expect("a bound socket").1
     };
     let [tcp, tls] = [ListenerKind::Tcp, ListenerKind::Tls].map(address);
     let secret = quic::Secret::new("node", b"secret");
     let listeners = node.listeners(&config, secret).expect("TLS is configured");
     for (listener, socket) in sockets.mqtt {
-        listeners.serve(&listener, socket).expect("it is served");
+        listeners.serve(&listener, socket).expect("the listener starts");
     }
     let reaches = |address| TcpStream::connect(address).is_ok();
     tokio::time::sleep(LOOK_INTERVAL * 5).await;
-    assert!(!reaches(tcp) && !reaches(tls), "there is nothing to say yet");
+    assert!(!reaches(tcp) && !reaches(tls), "there is no view yet");
     node.access.freshness.set_grace(StaleGrace::Never);
     node.access.freshness.grant(clock::now(), 600_000);
     until("a view", || reaches(tcp)).await;
     assert!(!reaches(tls), "there is no certificate yet");
     let leaf = self_signed_ca();
-    let certified = CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("they fit");
+    let certified = CertifiedKey::from_der(leaf.chain(), leaf.key(), &provider()).expect("a valid key");
     certificate.set(certified, Vec::new());
     until("a certificate", || reaches(tls)).await;
-    until("all are open", || node.unopened.load(Ordering::SeqCst) == 0).await;
+    until("open listeners", || node.unopened.load(Ordering::SeqCst) == 0).await;
     node.access.freshness.grant(clock::now(), 1);
     until("the view is stale", || node.access.freshness.permitted(clock::now()) != Permitted::Fresh).await;
-    assert!(reaches(tcp) && reaches(tls), "who comes now is told");
+    assert!(reaches(tcp) && reaches(tls), "clients can connect to receive a rejection");
     node.access.drain();
 }

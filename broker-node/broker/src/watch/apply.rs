@@ -161,11 +161,11 @@ fn update_tickets(governed: &Governed, view: &View) {
     governed.tickets.set_rotation(view.settings().ticket_rotation);
     let Some(keys) = view.ticket_keys() else { return };
     let Ok(keys) = v1::TicketKeys::decode(keys.0.as_slice()) else {
-        tracing::warn!("ticket keys cannot be read");
+        tracing::warn!("cannot decode the session ticket keys");
         return;
     };
     let refused = governed.tickets.set(keys.keys.iter().map(|key| (&key.name[..], &key.key[..])));
     if refused > 0 {
-        tracing::warn!(refused, "ticket keys of a wrong length");
+        tracing::warn!(refused, "ignoring session ticket keys of the wrong length");
     }
 }

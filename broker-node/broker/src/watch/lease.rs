@@ -32,10 +32,10 @@ pub(super) async fn watch(access: Arc<Access>) {
                 let revision = access.view.load().revision().0;
                 tracing::info!(revision, "the view is fresh");
             }
-            Permitted::Stale => tracing::warn!("the lease ran out: not ready, sessions live on the grace"),
+            Permitted::Stale => tracing::warn!("the lease expired: not ready; the grace period begins"),
             Permitted::Lapsed => {
                 let sessions = access.shut_all(Shut::Lapsed);
-                tracing::error!(sessions, "lease and grace ran out: all sessions are closed");
+                tracing::error!(sessions, "the grace period expired: all sessions are closed");
             }
         }
         before = permitted;

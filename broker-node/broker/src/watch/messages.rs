@@ -44,7 +44,7 @@ impl Taps {
             return;
         }
         let Some((tenant, of)) = order.of.and_then(read) else {
-            return tracing::debug!("what is to be followed cannot be read");
+            return tracing::debug!("cannot decode the request to follow messages");
         };
         let opened = governed.router.taps().open(tenant, of);
         let (again, ordered) = watch::channel(());
@@ -145,7 +145,7 @@ async fn try_publish(governed: &Governed, wire: v1::PublishRequest) -> Result<bo
         Some(ReasonCode::Success) => Ok(true),
         Some(ReasonCode::NoMatchingSubscribers) => Ok(false),
         Some(reason) => Err(reason.to_string()),
-        None => Err("the log of messages does not answer".to_owned()),
+        None => Err("the message log is not responding".to_owned()),
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
     use futures_util::poll;
 
     use super::*;
-    use crate::messages::taps::Taps as Open;
+    use crate::messages::taps::Taps as NodeTaps;
 
     const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -181,36 +181,36 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_order_is_answered_and_acknowledgements_have_room() {
-        let (open, tenant) = (Arc::<Open>::default(), TenantName::default());
+    async fn each_tap_request_gets_a_response_and_acknowledgements_have_room() {
+        let (open, tenant) = (Arc::<NodeTaps>::default(), TenantName::default());
         let topics = || taps::Tapped::Topics("#".parse().expect("a filter"));
         let (out, mut sent) = mpsc::channel(4);
         let (again, ordered) = watch::channel(());
         let mut passing = pin!(pass_on(7, open.open(tenant.clone(), topics()), ordered, out));
         assert!(poll!(&mut passing).is_pending());
-        assert_eq!(tapped(sent.try_recv().expect("an answer")), Tapped { tap: 7, ..Tapped::default() });
+        assert_eq!(tapped(sent.try_recv().expect("a response")), Tapped { tap: 7, ..Tapped::default() });
         for payload in ["1", "2", "3"] {
             open.copy(&tenant, &message(payload), None);
             assert!(poll!(&mut passing).is_pending());
         }
         let shown: Vec<_> = std::iter::from_fn(|| sent.try_recv().ok()).map(tapped).collect();
-        assert_eq!(shown.len(), 2, "half of the queue is for others");
+        assert_eq!(shown.len(), 2, "half of the queue is reserved");
         assert_eq!((&shown[1].messages[0].payload[..], shown[1].messages[0].qos), (&b"2"[..], 1));
         again.send_replace(());
         assert!(poll!(&mut passing).is_pending());
-        assert_eq!(tapped(sent.try_recv().expect("an answer")).left_out, 1);
+        assert_eq!(tapped(sent.try_recv().expect("a response")).left_out, 1);
         // The stream has ended.
         drop(again);
         assert!(poll!(&mut passing).is_ready());
     }
 
     #[tokio::test]
-    async fn a_tap_that_is_not_ordered_again_closes() {
-        let (open, tenant) = (Arc::<Open>::default(), TenantName::default());
+    async fn a_tap_closes_unless_it_is_renewed() {
+        let (open, tenant) = (Arc::<NodeTaps>::default(), TenantName::default());
         let device = taps::Tapped::Device("pump".parse().expect("a name"));
         let (out, _sent) = mpsc::channel(4);
         let (_again, ordered) = watch::channel(());
         let passed = tokio::time::timeout(PATIENCE, pass_on(7, open.open(tenant, device), ordered, out));
-        passed.await.expect("nobody orders it any more");
+        passed.await.expect("the tap expires");
     }
 }

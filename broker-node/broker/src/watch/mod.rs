@@ -45,7 +45,7 @@ pub struct Sweep {
     pub at: Duration,
 }
 
-/// The node state that the control plane governs. Events update it, and queries read it.
+/// The node state that the watch driver uses. Events update it, and queries read it.
 pub(crate) struct Governed {
     pub(crate) node: NodeId,
     pub(crate) name: String,
@@ -105,7 +105,7 @@ impl Driver {
     async fn mesh_address(&self) -> String {
         let Some(gateway) = &self.governed.gateway else { return String::new() };
         gateway.address(&self.addresses).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "no links to other broker nodes: set `advertise` to where they reach this one");
+            tracing::warn!(%error, "no links to other broker nodes: set `advertise` to this node's address");
             String::new()
         })
     }
@@ -123,7 +123,7 @@ impl Driver {
         let channel = match channel {
             Ok(channel) => channel.in_order_of(self.governed.node.0),
             Err(error) => {
-                tracing::error!(%error, "the control plane cannot be watched");
+                tracing::error!(%error, "cannot create a channel to the control plane");
                 return std::future::pending().await;
             }
         };
@@ -139,7 +139,7 @@ impl Driver {
                 Ended::Farewell => return,
                 Ended::Removed => return self.removed.cancel(),
                 Ended::Lost { reason, served, is_unknown } => {
-                    tracing::warn!(replica = address, %reason, "watch lost");
+                    tracing::warn!(replica = address, %reason, "lost the watch stream to the control plane");
                     pause = if served { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
                     unknown_since = is_unknown.then(|| unknown_since.unwrap_or_else(Instant::now));
                     if unknown_since.is_some_and(|since| since.elapsed() > UNKNOWN_FOR)

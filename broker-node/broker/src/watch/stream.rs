@@ -119,7 +119,7 @@ impl Stream<'_> {
             v1::node_client::NodeClient::new(replica).max_decoding_message_size(GRPC_MESSAGE_MAX);
         let opening = client.watch(ReceiverStream::new(outbound));
         let inbound = tokio::time::timeout(OPEN_TIMEOUT, opening).await;
-        let mut inbound = inbound.map_err(|_| Status::unavailable("no answer to Watch"))??.into_inner();
+        let mut inbound = inbound.map_err(|_| Status::unavailable("no response to Watch"))??.into_inner();
         governed.metrics.watch_streams.inc();
         self.heard = Instant::now();
         (self.renewed, self.renew_at) = (tokio::time::Instant::now(), tokio::time::Instant::now());
@@ -152,7 +152,7 @@ impl Stream<'_> {
         let message = v1::BrokerMessage { message: Some(message) };
         match self.out.send_timeout(message, SEND_TIMEOUT).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(Status::unavailable("the replica takes no messages")),
+            Err(_) => Err(Status::unavailable("the replica is not accepting messages")),
         }
     }
 
@@ -160,11 +160,11 @@ impl Stream<'_> {
     fn check_life(&self) -> Result<(), Status> {
         let lease = self.lease();
         if self.heard.elapsed() > lease {
-            return Err(Status::unavailable("the replica is silent"));
+            return Err(Status::unavailable("the replica is not responding"));
         }
         let oldest = self.renewals.front().map(|(_, sent)| clock::now().boot.saturating_sub(sent.boot));
         if self.snapshot.is_none() && oldest.is_some_and(|waited| waited > duration_millis(lease)) {
-            return Err(Status::unavailable("the replica grants no lease"));
+            return Err(Status::unavailable("the replica does not renew the lease"));
         }
         Ok(())
     }
@@ -191,7 +191,7 @@ impl Stream<'_> {
         let Some(paused_ms) = self.pauses.heard(clock::now(), time_ms) else { return };
         tracing::warn!(
             paused_ms,
-            "by the control plane's clock this machine was paused: no new clients until the next lease"
+            "the control plane's clock shows that this machine was paused: no new clients until the next lease"
         );
         let governed = &self.driver.governed;
         governed.metrics.pauses.inc();
@@ -260,7 +260,7 @@ impl Stream<'_> {
         if chunk.first {
             self.snapshot = Some(Vec::new());
         }
-        let changes = self.snapshot.as_mut().ok_or_else(|| broken("a snapshot without its start"))?;
+        let changes = self.snapshot.as_mut().ok_or_else(|| broken("a snapshot without its first chunk"))?;
         for change in chunk.changes {
             changes.push(change.try_into().map_err(|error| broken(&format!("snapshot: {error}")))?);
         }
@@ -268,7 +268,7 @@ impl Stream<'_> {
             return Ok(());
         }
         let changes = self.snapshot.take().unwrap_or_default();
-        tracing::info!(revision = chunk.revision, changes = changes.len(), "snapshot");
+        tracing::info!(revision = chunk.revision, changes = changes.len(), "received a snapshot");
         let applied = apply::snapshot(&self.driver.governed, Revision(chunk.revision), changes, received);
         self.acknowledge(applied).await
     }
@@ -320,6 +320,6 @@ fn decode(events: &[bytes::Bytes]) -> Result<Vec<Event>, Status> {
 /// Returns the error for an unreadable event. It must not be skipped, and the lease must not be renewed past
 /// it. Another replica, or a snapshot, may work.
 fn broken(what: &str) -> Status {
-    tracing::error!(what, "the control plane sent what cannot be read");
+    tracing::error!(what, "cannot decode a message from the control plane");
     Status::data_loss(what)
 }

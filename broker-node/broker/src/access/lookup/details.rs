@@ -1,4 +1,4 @@
-//! What policies may ask of a client beyond its names: the labels of its device, and what its credentials say.
+//! Client details that policies can refer to: the device's labels, and fields of its credentials.
 
 use std::sync::Arc;
 
@@ -8,21 +8,21 @@ use revoq_proto::v1;
 
 use super::{Client, KEPT_MS, LookUps, NoAnswer};
 
-/// What the control plane knows of a client.
+/// The details of a client, as reported by the control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Details {
-    /// Of the device.
+    /// The device's labels.
     pub(crate) labels: Labels,
-    /// Of the password.
+    /// The username that belongs to the password.
     pub(crate) username: Option<String>,
-    /// Of the certificate, ...
+    /// The certificate's common name.
     pub(crate) common_name: Option<String>,
-    /// ... and the first URI in it.
+    /// The first URI in the certificate.
     pub(crate) uri: Option<String>,
 }
 
 impl Details {
-    /// With what another credential of the same device says.
+    /// Fills in missing fields from another credential of the same device.
     fn and(&self, other: &Details) -> Details {
         let either = |one: &Option<String>, other: &Option<String>| one.clone().or_else(|| other.clone());
         Details {
@@ -35,7 +35,7 @@ impl Details {
 }
 
 impl LookUps {
-    /// By all credentials that a client has shown. `now` is of the boot clock.
+    /// Returns the merged details of all credentials that a client presented. `now` is boot time.
     pub(crate) async fn find_details(
         &self,
         principal: &Principal,
@@ -44,7 +44,7 @@ impl LookUps {
         let mut all: Option<Arc<Details>> = None;
         for fingerprint in principal.shown() {
             let mut found = self.details_of(fingerprint, now).await?;
-            // The control plane knows the certificate as it was issued.
+            // The control plane only knows the certificate in the encoding in which it was issued.
             if let Some(twin) = principal.twin().filter(|_| *found == Details::default()) {
                 found = self.details_of(twin, now).await?;
             }
@@ -70,7 +70,7 @@ impl LookUps {
     }
 }
 
-/// `None`: the answer makes no sense.
+/// Returns `None` if the response is malformed.
 fn read(response: v1::LookUpDetailsResponse) -> Option<Details> {
     let text = |text: String| Some(text).filter(|text| !text.is_empty());
     Some(Details {
@@ -86,12 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read_and_joined() {
+    fn responses_are_decoded_and_merged() {
         let label = v1::Label { key: "site".into(), value: "north".into() };
         let response = v1::LookUpDetailsResponse { labels: vec![label], ..Default::default() };
         let of_password = read(v1::LookUpDetailsResponse { username: "u".into(), ..response.clone() });
         let of_certificate = read(v1::LookUpDetailsResponse { common_name: "cn".into(), ..response });
-        let all = of_password.expect("it makes sense").and(&of_certificate.expect("it makes sense"));
+        let all = of_password.expect("a valid response").and(&of_certificate.expect("a valid response"));
         let (username, common_name) = (Some("u".to_owned()), Some("cn".to_owned()));
         assert_eq!(
             (all.labels.len(), all.username, all.common_name, all.uri),

@@ -1,5 +1,5 @@
-//! Certificates that no authority vouches for: are they registered as they are? And the passwords of usernames, and
-//! what policies ask of a client. Asked on first use, and cached.
+//! Cached control plane lookups: certificates that no known authority has signed, passwords, tokens, and the
+//! client details that policies need.
 
 mod details;
 mod passwords;
@@ -28,79 +28,81 @@ pub(crate) use users::{KnownToken, User};
 
 type Client = v1::node_client::NodeClient<Channel>;
 
-/// How long an answer is kept, milliseconds. Events void it earlier; the time only bounds what no event names.
+/// How long a result is cached, in milliseconds. Events invalidate results earlier, so this only limits the
+/// staleness of changes that no event identifies.
 const KEPT_MS: u64 = 300_000;
-/// The same for what is not registered.
+/// How long a negative result is cached, in milliseconds.
 const KEPT_UNKNOWN_MS: u64 = 5_000;
 /// Intermediate certificates that principals can share. Beyond that, principals hold copies.
 const INTERMEDIATES_MAX: usize = 1_024;
-/// So long a look-up waits for its turn.
+/// How long a lookup waits for a permit when `lookups_max` lookups are in flight.
 const TURN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
-/// A look-up is given up after this.
+/// The timeout of a lookup, once it has a permit.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The control plane's word on a certificate.
+/// The result of looking up a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// Registered; the view may still deny it.
+    /// Registered. The view may still deny it.
     Registered(Principal),
-    /// Registered, and suspended, revoked or deleted.
+    /// Registered, but suspended, revoked or deleted.
     Denied(State),
-    /// Registered suspended by the rule of its authority: somebody has to approve it.
+    /// Registered as suspended by its authority's rule, until an administrator approves it.
     AwaitsApproval {
         tenant: TenantName,
         device: DeviceName,
-        /// Of the certificate.
+        /// The certificate's id.
         id: CertificateId,
     },
-    /// Not registered, and this is why no external authority takes it.
+    /// Not registered, and no external authority accepts it.
     NotTaken {
         why: String,
-        /// Whose it would be, where that is known.
+        /// The device that the certificate would belong to, if known.
         device: Option<(TenantName, DeviceName)>,
     },
     /// Not registered.
     Unknown,
 }
 
-/// Why there is no answer.
+/// Why a lookup failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoAnswer {
-    /// Too many look-ups are under way.
+    /// Too many lookups are in flight.
     Busy,
     /// The control plane cannot be reached.
     Unavailable,
 }
 
-/// Cached look-ups.
+/// Looks up credentials in the control plane, and caches the results.
 pub(crate) struct LookUps {
     channel: ControlChannel,
     under_way: Semaphore,
-    /// Those that would have been one too many.
+    /// Counts the lookups that timed out while waiting for a permit.
     refused: Counter,
     cache: Cached<Found>,
     intermediates: Intermediates,
-    /// By the key that a username is looked up by.
+    /// Keyed by `Password::look_up_key`.
     passwords: Cached<Arc<FoundPassword>>,
     users: Cached<KeptUser>,
     details: Cached<Arc<Details>>,
-    /// Counted up with each event about a credential.
+    /// Incremented by each event about a credential.
     changes: AtomicU64,
 }
 
-/// Intermediate certificates by fingerprint. Sharing one saves memory, and its signature is verified once for all sessions.
+/// Intermediate certificates by fingerprint. Sharing one saves memory, and its signature is verified once for
+/// all sessions.
 type Intermediates = Cache<Arc<PathCertificate>>;
 
-/// What was found, until when (boot clock).
+/// Lookup results, each with its expiry in boot time.
 struct Cached<T> {
     answers: Cache<(T, u64)>,
-    /// Counted up when an event voids what is known of a fingerprint with that first byte. An answer that was asked
-    /// for before is not kept.
+    /// One counter for each first byte of a fingerprint, incremented when an event invalidates such a
+    /// fingerprint. The result of a lookup that started before the increment is not cached.
     voids: [AtomicU64; 256],
 }
 
 impl LookUps {
-    /// Asks through `channel`, and counts in `refused` what is not asked because too much is.
+    /// Creates the caches. `refused` counts the lookups that fail because too many are in flight.
     pub(crate) fn new(channel: ControlChannel, limits: &Limits, refused: Counter) -> LookUps {
         LookUps {
             channel,
@@ -115,7 +117,7 @@ impl LookUps {
         }
     }
 
-    /// Who owns this certificate. `now` is of the boot clock.
+    /// Looks up the owner of a certificate. `now` is boot time.
     pub(crate) async fn find(&self, fingerprint: Fingerprint, now: u64) -> Result<Found, NoAnswer> {
         if let Some(found) = self.cache.find(&fingerprint, now) {
             return Ok(found);
@@ -126,8 +128,8 @@ impl LookUps {
         Ok(found)
     }
 
-    /// What becomes of a certificate that is not registered. `newcomer` is what the control plane is asked to register, or why
-    /// it needs not be asked. `now` is of the boot clock.
+    /// Tries to register an unknown certificate on its first use, and caches the result. `newcomer` is the
+    /// chain to register, or the reason why the node has already rejected it. `now` is boot time.
     pub(crate) async fn introduce(
         &self,
         fingerprint: Fingerprint,
@@ -143,7 +145,8 @@ impl LookUps {
         Ok(found)
     }
 
-    /// One of so many that are under way. Where thousands of clients come back at once, each waits for its turn.
+    /// Runs a lookup within the concurrency limit. When thousands of clients reconnect at once, they queue
+    /// here.
     async fn limited<T>(&self, ask: impl Future<Output = Result<T, NoAnswer>>) -> Result<T, NoAnswer> {
         let Ok(Ok(_permit)) = tokio::time::timeout(TURN_TIMEOUT, self.under_way.acquire()).await else {
             self.refused.inc();
@@ -171,7 +174,8 @@ impl LookUps {
         self.ask(&what, request, call, |response| read(fingerprint, response, &self.intermediates)).await
     }
 
-    /// Asks the control plane. `what` is for the log; `read` gives `None` for an answer that makes no sense.
+    /// Calls the control plane. `what` describes the lookup in logs. `decode` returns `None` for a malformed
+    /// response.
     async fn ask<M: Clone, T, A, R>(
         &self,
         what: &str,
@@ -184,16 +188,16 @@ impl LookUps {
     {
         let call = |channel| call(Client::new(channel), request.clone());
         let response = self.channel.call(Persistence::READ, call).await.map_err(|status| {
-            tracing::debug!(what, %status, "look-up failed");
+            tracing::debug!(what, %status, "lookup failed");
             NoAnswer::Unavailable
         })?;
         read(response.into_inner()).ok_or_else(|| {
-            tracing::warn!(what, "the answer to a look-up cannot be read");
+            tracing::warn!(what, "cannot decode the response to a lookup");
             NoAnswer::Unavailable
         })
     }
 
-    /// An event named this certificate, or this username.
+    /// Invalidates the results for a certificate or username that an event refers to.
     pub(crate) fn void(&self, fingerprint: &Fingerprint) {
         self.changes.fetch_add(1, Ordering::SeqCst);
         self.cache.void(fingerprint);
@@ -202,13 +206,13 @@ impl LookUps {
         self.details.void(fingerprint);
     }
 
-    /// Answers that are kept.
+    /// Returns the number of cached results.
     pub(crate) fn cached(&self) -> usize {
         let of_logins = self.passwords.answers.len() + self.users.answers.len();
         self.cache.answers.len() + of_logins + self.details.answers.len()
     }
 
-    /// A snapshot replaced the view.
+    /// Invalidates all results, after a snapshot has replaced the view.
     pub(crate) fn void_all(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
         self.cache.void_all();
@@ -222,7 +226,7 @@ impl Found {
     fn kept_ms(&self) -> u64 {
         match self {
             Found::Unknown | Found::NotTaken { .. } => KEPT_UNKNOWN_MS,
-            // An upgraded replica gives a better answer.
+            // Retry soon: an upgraded replica returns the full chain.
             Found::Registered(Principal {
                 credential: Credential::Certificate { chain: Some(chain), .. },
                 ..
@@ -245,10 +249,10 @@ impl<T: Clone> Cached<T> {
         self.voids[usize::from(fingerprint.0[0])].load(Ordering::SeqCst)
     }
 
-    /// `asked` is what `voids` was when the question was asked.
+    /// Caches a result. `generation` is the fingerprint's generation at the start of the lookup.
     fn keep(&self, fingerprint: Fingerprint, found: T, until: u64, asked: u64) {
         self.answers.keep(fingerprint, (found, until));
-        // Looked at after keeping: of this and `void`, the later one sees the other.
+        // Check after inserting: if this races with `invalidate`, whichever runs last removes the entry.
         if self.voids(&fingerprint) != asked {
             self.answers.remove(&fingerprint);
         }
@@ -267,7 +271,7 @@ impl<T: Clone> Cached<T> {
     }
 }
 
-/// `None`: the answer makes no sense.
+/// Returns `None` if the response is malformed.
 fn read(fingerprint: Fingerprint, response: v1::LookUpResponse, shared: &Intermediates) -> Option<Found> {
     let effective = response.effective();
     let Some(certificate) = response.certificate else {
@@ -342,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read() {
+    fn responses_are_decoded() {
         let read = |fingerprint, response| read(fingerprint, response, &Cache::new(1));
         let Some(Found::Registered(principal)) = read(ONE, response(v1::State::Inactive)) else {
             panic!("an inactive certificate authenticates");
@@ -366,8 +370,8 @@ mod tests {
         let refused = v1::LookUpResponse { refusal: "no".into(), ..Default::default() };
         assert_eq!(read(ONE, refused), Some(Found::NotTaken { why: "no".into(), device: None }));
         let mut waiting = v1::LookUpResponse { awaits_approval: true, ..response(v1::State::Suspended) };
-        assert_eq!(read(ONE, waiting.clone()), None, "it has no id");
-        waiting.certificate.as_mut().expect("it is there").id = "07".repeat(16);
+        assert_eq!(read(ONE, waiting.clone()), None, "the certificate has no id");
+        waiting.certificate.as_mut().expect("a certificate").id = "07".repeat(16);
         assert!(matches!(read(ONE, waiting.clone()), Some(Found::AwaitsApproval { .. })));
         waiting.effective = v1::State::Revoked.into();
         assert_eq!(read(ONE, waiting), Some(Found::Denied(State::Revoked)));
@@ -375,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_kept_for_their_time() {
+    fn results_are_cached_until_they_expire() {
         let cached = Cached::new(100);
         cached.keep(ONE, Found::Unknown, 7, 0);
         assert_eq!(cached.find(&ONE, 6), Some(Found::Unknown));
@@ -385,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_voids_what_is_kept_and_what_is_under_way() {
+    fn an_event_invalidates_cached_and_in_flight_lookups() {
         let cached = Cached::new(100);
         cached.keep(ONE, Found::Unknown, 9, cached.voids(&ONE));
         cached.void(&ONE);

@@ -1,4 +1,4 @@
-//! What a username is challenged with, and what the answer is verified by: asked on first use, and cached.
+//! Cached lookups of a username's SCRAM salt, iteration count and verifier.
 
 use std::sync::Arc;
 
@@ -9,16 +9,16 @@ use revoq_proto::v1;
 
 use super::{Client, KEPT_MS, LookUps, NoAnswer};
 
-/// The control plane's word on a username. One that has no password is challenged as if it had one.
+/// The result of looking up a password. An unknown username gets a challenge too, as if it had a password.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct FoundPassword {
     pub(crate) salt: Vec<u8>,
     pub(crate) iterations: u32,
-    /// Whatever its state is: the view has that.
+    /// The password, regardless of its state. The view decides whether it is denied.
     pub(crate) known: Option<KnownPassword>,
 }
 
-/// A password that there is.
+/// A password that is registered in the control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownPassword {
     pub(crate) tenant: TenantName,
@@ -30,21 +30,22 @@ pub(crate) struct KnownPassword {
 }
 
 impl FoundPassword {
-    /// Of a name that none can have: nothing is to be asked, and nothing to be hidden.
+    /// Returns the result for a syntactically invalid username. No such password can exist, so there is
+    /// nothing to look up or to conceal.
     pub(crate) fn impossible(name: &str) -> FoundPassword {
         let salt = digest(&SHA256, name.as_bytes()).as_ref()[..SALT_BYTES_DEFAULT].to_vec();
         FoundPassword { salt, iterations: ITERATIONS_DEFAULT, known: None }
     }
 
-    /// Whose the username is, where it has a password.
+    /// Returns the device that owns the password, if there is one.
     pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
         self.known.as_ref().map(|known| (known.tenant.clone(), known.device.clone()))
     }
 }
 
 impl LookUps {
-    /// The password of a username. `now` is of the boot clock. That there is none is kept as long: the time that an answer
-    /// takes does not tell.
+    /// Looks up the password of a username. `now` is boot time. Negative results are cached for as long as
+    /// positive ones, so that the response time does not reveal whether a username exists.
     pub(crate) async fn find_password(
         &self,
         tenant: &TenantName,
@@ -61,7 +62,7 @@ impl LookUps {
         Ok(found)
     }
 
-    /// As if the control plane had said it.
+    /// Caches a result as if the control plane had returned it.
     #[cfg(test)]
     pub(crate) fn know_password(&self, tenant: &TenantName, username: &Username, found: FoundPassword) {
         let key = Password::look_up_key(tenant, username);
@@ -75,12 +76,12 @@ impl LookUps {
     ) -> Result<FoundPassword, NoAnswer> {
         let request = v1::PasswordName { tenant: tenant.to_string(), username: username.to_string() };
         let call = |mut client: Client, request| async move { client.look_up_password(request).await };
-        // It may be a token, which no log has.
+        // The username may be a token, so it must not be logged.
         self.ask("the password of a username", request, call, read).await
     }
 }
 
-/// `None`: the answer makes no sense.
+/// Returns `None` if the response is malformed.
 fn read(response: v1::LookUpPasswordResponse) -> Option<FoundPassword> {
     let verifier = response.verifier?;
     let (salt, iterations) = (verifier.salt.to_vec(), verifier.iterations);
@@ -91,7 +92,7 @@ fn read(response: v1::LookUpPasswordResponse) -> Option<FoundPassword> {
     Some(FoundPassword { salt, iterations, known })
 }
 
-/// `None`: the answer makes no sense.
+/// Returns `None` if the response is malformed.
 pub(super) fn known_password(password: v1::Password, verifier: v1::Verifier) -> Option<KnownPassword> {
     Some(KnownPassword {
         tenant: password.tenant.parse().ok()?,
@@ -126,22 +127,22 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read() {
-        let found = read(response()).expect("it makes sense");
-        let known = found.known.as_ref().expect("there is one");
+    fn responses_are_decoded() {
+        let found = read(response()).expect("a valid response");
+        let known = found.known.as_ref().expect("a password");
         assert_eq!((known.fingerprint, known.client_id.as_deref()), (Fingerprint([7; 32]), None));
         assert_eq!(found.iterations, 4_096);
         let unknown =
-            read(v1::LookUpPasswordResponse { password: None, ..response() }).expect("it makes sense");
+            read(v1::LookUpPasswordResponse { password: None, ..response() }).expect("a valid response");
         assert_eq!((unknown.known, unknown.salt), (None, found.salt));
         assert_eq!(read(v1::LookUpPasswordResponse { verifier: None, ..response() }), None);
         let mut broken = response();
-        broken.verifier.as_mut().expect("there is one").stored_key.clear();
+        broken.verifier.as_mut().expect("a verifier").stored_key.clear();
         assert_eq!(read(broken), None);
     }
 
     #[test]
-    fn names_that_none_can_have_get_the_same_salt_each_time() {
+    fn invalid_usernames_get_a_stable_salt() {
         let of = FoundPassword::impossible;
         assert_eq!(of("ü"), of("ü"));
         assert_ne!(of("ü").salt, of("ö").salt);

@@ -1,4 +1,4 @@
-//! What clients give as their username in CONNECT: has it a password, or is it a token? Asked on first use, and cached.
+//! Cached lookups of the User Name in CONNECT, which either has a password or is itself a token.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,22 +10,22 @@ use revoq_proto::v1;
 use super::passwords::known_password;
 use super::{Client, KEPT_MS, KEPT_UNKNOWN_MS, KnownPassword, LookUps, NoAnswer};
 
-/// Bytes of `tenant/username`. No token is longer.
+/// The maximum length of `tenant/username`, in bytes. Tokens are no longer than this.
 const TEXT_MAX: usize = TenantName::LENGTH_MAX + 1 + Username::LENGTH_MAX;
 
-/// The control plane's word on what came as a username.
+/// The result of looking up the User Name in CONNECT.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum User {
-    /// It has a password.
+    /// The username has a password.
     Password(KnownPassword),
-    /// It is a token.
+    /// The username is a token.
     Token(KnownToken),
-    /// It is neither.
+    /// The username has no password and is not a token.
     Unknown,
 }
 
 impl User {
-    /// Whose it is.
+    /// Returns the device that owns the password or token.
     pub(crate) fn device(&self) -> Option<(TenantName, DeviceName)> {
         match self {
             User::Password(known) => Some((known.tenant.clone(), known.device.clone())),
@@ -35,15 +35,18 @@ impl User {
     }
 }
 
-/// An answer that is kept, and what it was true at: events name tokens by a hash that only replicas can make of a text.
+/// A cached result, with a counter that detects when it is stale. Events identify tokens by a hash that only
+/// replicas can compute, so they cannot invalidate an entry by its cache key.
 #[derive(Clone)]
 pub(super) struct KeptUser {
     user: Arc<User>,
-    /// Of a token: how often something was new about one whose name begins like its own. Of what is unknown: about anything.
+    /// The counter's value when the result was cached. For a token, this is the generation of its
+    /// fingerprint. For an unknown username, it is the number of all credential events.
     changes: u64,
 }
 
-/// A token that there is. Whatever its state is: the view has that.
+/// A token that is registered in the control plane, regardless of its state. The view decides whether it is
+/// denied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KnownToken {
     pub(crate) tenant: TenantName,
@@ -53,7 +56,7 @@ pub(crate) struct KnownToken {
 }
 
 impl LookUps {
-    /// Who gives this username. `home` is where it belongs if it names no tenant, `now` is of the boot clock.
+    /// Looks up a username. `home` is the tenant to use if the username specifies none. `now` is boot time.
     pub(crate) async fn find_user(
         &self,
         home: &TenantName,
@@ -72,7 +75,7 @@ impl LookUps {
         let (asked, changes) = (self.users.voids(&key), self.changes.load(Ordering::SeqCst));
         let user = Arc::new(self.limited(self.ask_user(home, username)).await?);
         let kept = KeptUser { user: user.clone(), changes: self.changes_of(&user) };
-        // What changed meanwhile may have been this.
+        // An event during the lookup may have concerned this username.
         if self.changes.load(Ordering::SeqCst) == changes {
             let time = if *user == User::Unknown { KEPT_UNKNOWN_MS } else { KEPT_MS };
             self.users.keep(key, kept, now.saturating_add(time), asked);
@@ -82,7 +85,7 @@ impl LookUps {
 
     fn changes_of(&self, user: &User) -> u64 {
         match user {
-            // An event names it by the key that it is kept by.
+            // Events invalidate a password directly, by its cache key.
             User::Password(_) => 0,
             User::Token(token) => self.users.voids(&token.fingerprint),
             User::Unknown => self.changes.load(Ordering::SeqCst),
@@ -92,12 +95,12 @@ impl LookUps {
     async fn ask_user(&self, home: &TenantName, username: &str) -> Result<User, NoAnswer> {
         let request = v1::LookUpUserRequest { tenant: home.to_string(), username: username.to_owned() };
         let call = |mut client: Client, request| async move { client.look_up_user(request).await };
-        // It may be a token, which no log has.
+        // The username may be a token, so it must not be logged.
         self.ask("a username", request, call, read).await
     }
 }
 
-/// By what it is kept: an event that sets a password names the same.
+/// Returns the cache key of a username. An event that sets its password carries the same key.
 fn key(home: &TenantName, username: &str) -> Fingerprint {
     match Username::within(username, home.clone()) {
         Some((tenant, username)) => Password::look_up_key(&tenant, &username),
@@ -105,7 +108,7 @@ fn key(home: &TenantName, username: &str) -> Fingerprint {
     }
 }
 
-/// `None`: the answer makes no sense.
+/// Returns `None` if the response is malformed.
 fn read(response: v1::LookUpUserResponse) -> Option<User> {
     if let (Some(password), Some(verifier)) = (response.password, response.verifier) {
         return Some(User::Password(known_password(password, verifier)?));
@@ -124,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_read() {
+    fn responses_are_decoded() {
         let token = v1::Token {
             tenant: "t".into(),
             device: "d".into(),
@@ -133,7 +136,7 @@ mod tests {
             ..v1::Token::default()
         };
         let response = v1::LookUpUserResponse { token: Some(token.clone()), ..Default::default() };
-        let Some(User::Token(known)) = read(response) else { panic!("it is a token") };
+        let Some(User::Token(known)) = read(response) else { panic!("expected a token") };
         assert_eq!((known.fingerprint, known.not_after), (Fingerprint([7; 32]), Some(Millis(9))));
         assert_eq!(read(v1::LookUpUserResponse::default()), Some(User::Unknown));
         let broken = v1::Token { fingerprint: vec![7; 31].into(), ..token };
@@ -141,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_username_is_kept_by_what_its_password_is_known_by() {
+    fn a_username_is_cached_under_the_lookup_key_of_its_password() {
         let [home, other] = ["default", "acme"].map(|name| name.parse::<TenantName>().expect("a name"));
         let pump = "pump".parse().expect("a username");
         assert_eq!(key(&other, "pump"), Password::look_up_key(&other, &pump));

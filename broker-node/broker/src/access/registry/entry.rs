@@ -1,4 +1,4 @@
-//! What the node knows of one connection from CONNECT on.
+//! The registry entry of one connection, created at CONNECT.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ pub(crate) enum Transport {
 }
 
 impl Transport {
-    /// As `revoqctl session list` shows it.
+    /// Returns the name that `revoqctl session list` shows.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Transport::Tcp => "TCP",
@@ -36,7 +36,7 @@ impl Transport {
     }
 }
 
-/// One connection: who it is, its gate, and what waits for it.
+/// A connection's identity, gate and mailbox.
 #[derive(Debug)]
 pub(crate) struct Entry {
     /// Unique on this node.
@@ -47,21 +47,21 @@ pub(crate) struct Entry {
     pub(crate) address: SocketAddr,
     pub(crate) transport: Transport,
     pub(crate) connected: Millis,
-    /// When the first of its credentials ends, and the session with it.
+    /// The earliest expiry of the client's credentials, which also ends the session.
     not_after: Option<Millis>,
-    /// Whether the session is kept when the connection ends.
+    /// Whether the session persists after the connection closes.
     pub(crate) outlives: bool,
-    /// Where its session is, whatever the setting becomes meanwhile.
+    /// Where the session is stored. Later changes of the setting do not affect this.
     pub(crate) keeping: Keeping,
     pub(crate) gate: Gate,
     pub(crate) mailbox: Mailbox,
     /// The memory of its session's queue, in bytes, as last reported by the connection.
     pub(crate) queue_memory: AtomicUsize,
-    /// Set when the verdict allowed it. What was never let in is not counted as cut.
+    /// Set once the client is accepted. A connection that was never accepted does not count as cut.
     admitted: AtomicBool,
 }
 
-/// What makes an [`Entry`].
+/// The parameters of a new [`ConnectionEntry`].
 pub(crate) struct NewEntry {
     pub(crate) principal: Principal,
     pub(crate) client_id: ClientId,
@@ -95,7 +95,7 @@ impl Entry {
         }
     }
 
-    /// When a credential ends the session by itself.
+    /// Returns when the session ends because a credential expires.
     #[inline]
     pub(crate) fn not_after(&self) -> Option<Millis> {
         self.not_after
@@ -105,7 +105,7 @@ impl Entry {
         self.admitted.store(true, Ordering::SeqCst);
     }
 
-    /// A session in the administrator's sense: let in, and not cut.
+    /// Returns whether administrators see this as a session: it was accepted, and has not been cut.
     pub(crate) fn is_live(&self) -> bool {
         self.admitted.load(Ordering::SeqCst) && self.gate.is_open()
     }
@@ -117,7 +117,7 @@ impl Entry {
         shut
     }
 
-    /// Shuts the gate without waking; true if that ended a live session.
+    /// Shuts the gate without waking the task. Returns whether that ended a live session.
     pub(super) fn gate_for_sweep(&self, why: Shut) -> bool {
         let admitted = self.admitted.load(Ordering::SeqCst);
         self.gate.shut(why) && admitted

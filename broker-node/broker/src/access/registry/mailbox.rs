@@ -1,4 +1,4 @@
-//! Messages on their way from the router to a connection's task.
+//! Queues messages between the router and a connection's task.
 
 use std::collections::VecDeque;
 
@@ -6,10 +6,11 @@ use parking_lot::Mutex;
 use revoq_mqtt::QoS;
 use revoq_session::Delivery;
 
-/// A mailbox that has run empty keeps room for so many messages; the rest goes back to the allocator.
+/// An emptied mailbox keeps capacity for this many messages, and frees the rest.
 const CAPACITY_KEPT: usize = 16;
 
-/// A short, bounded queue: the task takes all of it whenever it runs, and its session applies the client's own limits.
+/// A short, bounded queue. The connection's task empties it whenever it runs, and the session then applies
+/// the client's own limits.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
     queue: Mutex<Queue>,
@@ -22,24 +23,24 @@ struct Queue {
     shut: bool,
 }
 
-/// What became of a message.
+/// The result of posting a message to a mailbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Posted {
-    /// It waits, as others do already: the task has been woken for those.
+    /// Queued after other messages, for which the task has already been woken.
     Queued,
-    /// It is the first: the task must be woken.
+    /// Queued in an empty mailbox, so the task must be woken.
     First,
-    /// QoS 0, and there was no room.
+    /// The mailbox is full, so this QoS 0 message was dropped.
     Dropped,
-    /// QoS 1 or 2, and there was no room: the client must be disconnected.
+    /// The mailbox has no room for this QoS 1 or 2 message, so the client must be disconnected.
     Overflow,
     /// The connection is closing.
     Shut,
 }
 
 impl Mailbox {
-    /// Queues a message. Without room the oldest QoS 0 one makes way, so QoS 0 is what is lost first; the number of
-    /// those comes second.
+    /// Queues a message, and returns the result and the number of dropped messages. If the mailbox is full, a
+    /// QoS 0 message is dropped, while a QoS 1 or 2 message evicts the oldest QoS 0 messages.
     pub(crate) fn post(&self, delivery: Delivery, messages_max: usize, bytes_max: usize) -> (Posted, u64) {
         let size = delivery.message().size();
         let mut queue = self.queue.lock();
@@ -61,7 +62,7 @@ impl Mailbox {
         (if queue.deliveries.len() == 1 { Posted::First } else { Posted::Queued }, dropped)
     }
 
-    /// Moves everything that waits into `out`.
+    /// Moves all queued messages into `out`.
     pub(crate) fn take(&self, out: &mut Vec<Delivery>) {
         let mut queue = self.queue.lock();
         out.extend(queue.deliveries.drain(..));
@@ -71,7 +72,7 @@ impl Mailbox {
         }
     }
 
-    /// Takes back what was taken, before what has come since.
+    /// Returns messages to the front of the queue, ahead of those that arrived after they were taken.
     pub(crate) fn put_back(&self, deliveries: &mut Vec<Delivery>) {
         let mut queue = self.queue.lock();
         for delivery in deliveries.drain(..).rev() {
@@ -80,7 +81,7 @@ impl Mailbox {
         }
     }
 
-    /// Takes out what the client may not have any more.
+    /// Removes and returns the messages that the client may no longer receive.
     pub(crate) fn withdraw(&self, may_have: impl Fn(&Delivery) -> bool) -> VecDeque<Delivery> {
         let mut queue = self.queue.lock();
         let all = std::mem::take(&mut queue.deliveries);
@@ -90,7 +91,7 @@ impl Mailbox {
         taken
     }
 
-    /// Takes nothing from now on; gives out what waits.
+    /// Rejects all further messages, and returns the queued ones.
     pub(crate) fn close(&self) -> VecDeque<Delivery> {
         let mut queue = self.queue.lock();
         let closed = std::mem::replace(&mut *queue, Queue { shut: true, ..Queue::default() });
@@ -100,7 +101,7 @@ impl Mailbox {
 
 impl Queue {
     fn has_room(&self, size: usize, messages_max: usize, bytes_max: usize) -> bool {
-        // One message is always taken, or one larger than the limit could never be sent.
+        // An empty mailbox accepts any message, or one larger than the limit could never be sent.
         self.deliveries.is_empty()
             || (self.deliveries.len() < messages_max && self.bytes.saturating_add(size) <= bytes_max)
     }
@@ -134,7 +135,7 @@ mod tests {
         };
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
         let terms = SubscriptionTerms { options, ..Default::default() };
-        Delivery::new(&Arc::new(Message::new(publish, Tick(0))), &terms, false).expect("it is not local")
+        Delivery::new(&Arc::new(Message::new(publish, Tick(0))), &terms, false).expect("No Local is off")
     }
 
     fn contents(mailbox: &Mailbox) -> Vec<String> {
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_wakes() {
+    fn only_the_first_message_wakes_the_task() {
         let mailbox = Mailbox::default();
         assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "a"), 9, 99), (Posted::First, 0));
         assert_eq!(mailbox.post(delivery(QoS::AtMostOnce, "b"), 9, 99), (Posted::Queued, 0));
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_back_comes_first_and_what_is_withdrawn_is_gone() {
+    fn returned_messages_come_first_and_withdrawn_ones_are_removed() {
         let (mailbox, mut taken) = (Mailbox::default(), Vec::new());
         for payload in ["a", "b"] {
             mailbox.post(delivery(QoS::AtLeastOnce, payload), 9, 99);
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shut_one_takes_nothing() {
+    fn a_closed_mailbox_rejects_messages() {
         let mailbox = Mailbox::default();
         mailbox.post(delivery(QoS::AtMostOnce, "a"), 9, 99);
         assert_eq!(mailbox.close().len(), 1);

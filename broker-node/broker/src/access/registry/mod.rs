@@ -1,4 +1,4 @@
-//! Every connection from CONNECT on, by number and by credential.
+//! The registry of all connections that have sent CONNECT, indexed by id and by credential.
 
 mod entry;
 mod mailbox;
@@ -21,24 +21,24 @@ pub(crate) use mailbox::Posted;
 use super::gate::Shut;
 
 const SHARDS: usize = 64;
-/// Connections that are woken to close without a pause.
+/// The minimum number of connections in a batch that is woken to close.
 const WAKE_AT_ONCE: usize = 32;
 const WAKE_PAUSE: Duration = Duration::from_millis(2);
-/// However many there are, the last is woken after a quarter of a second.
+/// Limits the number of batches, so that the last connection is woken after about a quarter of a second.
 const WAKE_BATCHES_MAX: usize = 128;
 
 type ByNumber = Mutex<HashMap<u64, Arc<Entry>>>;
-/// Ordered, so that the connections of one credential are a range: one may have ten thousand, and each must leave as
-/// cheaply as it came.
+/// Ordered, so that the connections of one credential form a range. A credential may have ten thousand, and
+/// removing one must be as cheap as inserting it.
 type ByFingerprint = Mutex<BTreeMap<(Fingerprint, u64), Arc<Entry>>>;
 
-/// Sharded by connection number, with an index by fingerprint that is sharded by itself: no lock is shared by all
-/// connects.
+/// Sharded by connection id, with a separately sharded index by fingerprint, so that connecting takes no
+/// global lock.
 ///
-/// **Register, then decide.** A connection is inserted first, and its verdict is taken from the view after that; an
-/// event is applied to the view first, and the registry is swept after that. Whichever of insert and sweep takes a
-/// shard's lock first, one of the two sees the other: the sweep finds the connection, or the verdict reads a view
-/// that has the event.
+/// **Register, then decide.** A connection is inserted before it is evaluated against the view, and an event
+/// is applied to the view before the registry is swept. Whether the insert or the sweep takes a shard's lock
+/// first, no event is missed: either the sweep finds the connection, or the verdict uses a view that includes
+/// the event.
 pub(crate) struct Registry {
     next: AtomicU64,
     by_number: [ByNumber; SHARDS],
@@ -73,19 +73,19 @@ pub(crate) struct Swept {
 }
 
 impl Swept {
-    /// Lets the tasks close their connections. After the gates, and after the acknowledgement: closing ten thousand
-    /// connections takes the cores longer than shutting ten thousand gates, so a large sweep is closed at a pace that
-    /// leaves room for the sessions that go on.
+    /// Wakes the tasks to close their connections. Call this after the acknowledgement. Closing ten thousand
+    /// connections takes more CPU time than shutting their gates, so a large sweep is paced to leave time for
+    /// the remaining sessions.
     pub(crate) fn wake(self) {
         let batch = WAKE_AT_ONCE.max(self.shut.len() / WAKE_BATCHES_MAX);
         match Handle::try_current() {
             Ok(runtime) if self.shut.len() > batch => drop(runtime.spawn(wake_paced(self.shut, batch))),
-            // Few, or outside of a runtime: the process ends.
+            // There are few connections, or there is no runtime because the process is exiting.
             _ => self.shut.iter().for_each(|entry| entry.gate.wake()),
         }
     }
 
-    /// Those among the live sessions that were shut for one cause.
+    /// Returns the number of live sessions that were shut for one cause.
     pub(crate) fn sessions_by(&self, why: Shut) -> u64 {
         self.by_cause[why.index()]
     }
@@ -114,7 +114,7 @@ impl Registry {
         })
     }
 
-    /// Enters a connection. Only after this may its verdict be taken.
+    /// Registers a connection. This must happen before it is evaluated against the view.
     pub(crate) fn register(self: &Arc<Registry>, new: NewEntry) -> Registered {
         let entry = Arc::new(Entry::new(self.next.fetch_add(1, Ordering::Relaxed), new));
         self.number_shard(entry.id).lock().insert(entry.id, entry.clone());
@@ -131,8 +131,8 @@ impl Registry {
         }
     }
 
-    /// Judges every connection that `affected` names, and shuts the gates of those that `judge` denies. The view that
-    /// `judge` reads must have the event already.
+    /// Evaluates every affected connection, and shuts its gate if `evaluate` returns a cause. The view that
+    /// `evaluate` reads must already include the event.
     pub(crate) fn sweep(&self, affected: &[Affected], judge: impl Fn(&Principal) -> Option<Shut>) -> Swept {
         let mut swept = Swept::default();
         let mut broad = Vec::new();
@@ -145,7 +145,7 @@ impl Registry {
                         }
                     }
                 }
-                // Not about principals.
+                // Node changes do not affect clients.
                 Affected::Node(_) => {}
                 Affected::All | Affected::Settings | Affected::Tenant(_) | Affected::Certificates(_) => {
                     broad.push(one);
@@ -164,13 +164,13 @@ impl Registry {
         swept
     }
 
-    /// The connections of one credential.
+    /// Returns the connections of one credential.
     pub(crate) fn of_fingerprint(&self, fingerprint: &Fingerprint) -> Vec<Arc<Entry>> {
         let shard = self.fingerprint_shard(fingerprint).lock();
         shard.range((*fingerprint, 0)..=(*fingerprint, u64::MAX)).map(|(_, entry)| entry.clone()).collect()
     }
 
-    /// Every connection, shard by shard. `each` runs under a shard's lock and must be short.
+    /// Calls `each` for every connection. It runs under a shard's lock, so it must be fast.
     pub(crate) fn each(&self, mut each: impl FnMut(&Arc<Entry>)) {
         for shard in &self.by_number {
             shard.lock().values().for_each(&mut each);
@@ -184,7 +184,7 @@ impl Registry {
         swept
     }
 
-    /// Shuts the gates of so many connections that are served still.
+    /// Shuts up to `most` open gates.
     pub(crate) fn shut_some(&self, most: usize, why: Shut) -> Swept {
         let mut swept = Swept::default();
         for shard in &self.by_number {
@@ -198,7 +198,7 @@ impl Registry {
         swept
     }
 
-    /// Shuts the gates of those of these connections that are served still.
+    /// Shuts the gates of the given connections, if they are still open.
     pub(crate) fn shut_these(&self, connections: &[u64], why: Shut) -> Swept {
         let mut swept = Swept::default();
         for number in connections {
@@ -210,7 +210,7 @@ impl Registry {
         swept
     }
 
-    /// The sessions that have been there for longest, at most so many: the numbers of their connections.
+    /// Returns the connection ids of up to `most` live sessions, oldest first.
     pub(crate) fn oldest(&self, most: usize) -> Vec<u64> {
         let mut live = Vec::new();
         self.each(|entry| {
@@ -223,7 +223,7 @@ impl Registry {
         live
     }
 
-    /// Connections that are registered.
+    /// Returns the number of registered connections.
     pub(crate) fn len(&self) -> usize {
         self.by_number.iter().map(|shard| shard.lock().len()).sum()
     }

@@ -73,7 +73,7 @@ fn a_sweep_finds_all_sessions_of_a_certificate_and_no_other() {
 }
 
 #[test]
-fn what_was_not_let_in_is_gated_and_not_counted() {
+fn a_connection_not_yet_accepted_is_shut_but_not_counted() {
     let registry = Registry::new();
     let waiting = registry.register(new(Some(Fingerprint([1; 32]))));
     let swept = registry.sweep(&[Affected::All], |_| Some(Shut::Denied));
@@ -82,7 +82,7 @@ fn what_was_not_let_in_is_gated_and_not_counted() {
 }
 
 #[test]
-fn settings_are_judged_for_everybody() {
+fn a_setting_change_re_evaluates_every_session() {
     let registry = Registry::new();
     let with = admitted(&registry, Some(Fingerprint([1; 32])));
     let without = admitted(&registry, None);
@@ -95,7 +95,7 @@ fn settings_are_judged_for_everybody() {
 }
 
 #[test]
-fn what_is_dropped_leaves_nothing_behind() {
+fn dropping_the_guard_removes_the_connection_from_both_indexes() {
     let registry = Registry::new();
     let one = Fingerprint([1; 32]);
     let sessions: Vec<_> = (0..100).map(|_| registry.register(new(Some(one)))).collect();
@@ -105,8 +105,8 @@ fn what_is_dropped_leaves_nothing_behind() {
     assert!(registry.by_fingerprint.iter().all(|shard| shard.lock().is_empty()));
 }
 
-/// Threads connect (register, then decide) while another suspends and reactivates (apply, then sweep). Whenever the
-/// certificate is denied for good at the end, no session may be left that has both an open gate and a verdict.
+/// Two threads connect (register, then decide) while another suspends the certificate (apply, then sweep).
+/// Afterwards, no accepted session may have an open gate.
 #[test]
 fn no_revocation_falls_between_registering_and_deciding() {
     let one = Fingerprint([1; 32]);
@@ -161,13 +161,14 @@ fn ten_thousand_gates_are_shut_quickly() {
         assert_eq!(swept.sessions, sessions.len() as u64);
         took
     };
-    // A few milliseconds on an idle machine; tests share theirs, and one of several has it for itself.
+    // This takes a few milliseconds on an idle machine. Other tests compete for CPU time, so use the best of
+    // five.
     let took: Vec<_> = (0..5).map(|_| sweep()).collect();
     assert!(took.iter().any(|took| *took < Duration::from_millis(100)), "{took:?}");
 }
 
 #[test]
-fn a_session_of_a_certificate_and_a_password_falls_with_either() {
+fn a_session_with_a_certificate_and_a_password_is_cut_if_either_is_denied() {
     let (certificate, password) = (Fingerprint([1; 32]), Fingerprint([2; 32]));
     for ended in [certificate, password] {
         let registry = Registry::new();

@@ -96,7 +96,7 @@ fn take_in(server: &Arc<Server>, incoming: Incoming, multi_stream: bool) {
     // An unvalidated address may be spoofed, so it must not take a slot that others need.
     if !incoming.remote_address_validated() && incoming.may_retry() && server.slots.are_precious() {
         if let Err(error) = incoming.retry() {
-            tracing::debug!(%error, "no retry");
+            tracing::debug!(%error, "cannot send a QUIC Retry packet");
         }
         return;
     }

@@ -94,7 +94,7 @@ mod tests {
                 runtime.spawn(async move {
                     let side = Side::new(view([setting("client_certificate", "off")]));
                     let endpoint = endpoint(socket, side.config, 0, &secret).expect("an endpoint");
-                    let connection = endpoint.accept().await.expect("it is open").await;
+                    let connection = endpoint.accept().await.expect("an open endpoint").await;
                     std::future::pending::<()>().await;
                     drop(connection);
                 });
@@ -106,7 +106,7 @@ mod tests {
 
         fn kill(self) {
             drop(self.life);
-            self.thread.join().expect("it did not panic");
+            self.thread.join().expect("the server does not panic");
         }
     }
 
@@ -116,23 +116,23 @@ mod tests {
         let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(config).expect("TLS 1.3")));
         let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().expect("an address"));
         let endpoint = endpoint.expect("a free port");
-        let connection = endpoint.connect_with(config, address, "localhost").expect("it can be tried").await;
-        (endpoint, connection.expect("it is accepted"))
+        let connection = endpoint.connect_with(config, address, "localhost").expect("valid parameters").await;
+        (endpoint, connection.expect("the server accepts"))
     }
 
     /// Sends data to a node that was killed and restarted, and returns the error that the client sees within
-    /// `patience`.
+    /// `timeout`.
     fn after_a_crash(secrets: [&str; 2], patience: Duration) -> Option<ConnectionError> {
         let clients = Runtime::new().expect("a runtime");
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a free port");
-        let address = socket.local_addr().expect("it is bound");
+        let address = socket.local_addr().expect("a bound socket");
         let first = Server::start(socket, secrets[0]);
         let (_endpoint, connection) = clients.block_on(dial(address));
         first.kill();
-        let second = Server::start(UdpSocket::bind(address).expect("it is free again"), secrets[1]);
+        let second = Server::start(UdpSocket::bind(address).expect("a free port"), secrets[1]);
         let learned = clients.block_on(async {
-            let (mut stream, _) = connection.open_bi().await.expect("it does not know yet");
-            stream.write_all(b"PINGREQ").await.expect("it does not know yet");
+            let (mut stream, _) = connection.open_bi().await.expect("the connection seems open");
+            stream.write_all(b"PINGREQ").await.expect("the connection seems open");
             tokio::time::timeout(patience, connection.closed()).await.ok()
         });
         second.kill();
@@ -140,13 +140,13 @@ mod tests {
     }
 
     #[test]
-    fn clients_learn_of_a_crash_at_once() {
+    fn a_restarted_node_resets_stale_connections() {
         let learned = after_a_crash(["secret", "secret"], Duration::from_secs(5));
         assert_eq!(learned, Some(ConnectionError::Reset));
     }
 
     #[test]
-    fn without_the_secret_nobody_ends_connections() {
+    fn a_node_with_another_secret_cannot_reset_connections() {
         assert_eq!(after_a_crash(["secret", "other"], Duration::from_secs(1)), None);
     }
 }
