@@ -1,8 +1,8 @@
 //! Admission: whether a principal may have a session.
 //!
 //! [`View::verdict`] is the only function that decides this. A broker node calls it on its own view. The
-//! control plane calls it through [`query::Admissions`](crate::query::Admissions), which loads a view from
-//! the rows.
+//! control plane calls it through [`query::AdmissionEvaluator`](crate::query::AdmissionEvaluator), which
+//! loads a view from the rows.
 
 use std::fmt;
 
@@ -34,11 +34,11 @@ pub enum Cause {
     Password(State),
     /// The token, or its device, is suspended, revoked or deleted.
     Token(State),
-    /// An authority on its path is suspended or revoked.
+    /// An authority on the certificate's path is suspended or revoked.
     Authority(State),
-    /// Its tenant is suspended, revoked or deleted.
+    /// The tenant is suspended, revoked or deleted.
     Tenant(State),
-    /// An authority on its path is deleted or unknown.
+    /// An authority on the certificate's path is deleted or unknown.
     AuthorityUnknown,
     /// The certificate's validity period has not begun.
     NotYetValid,
@@ -86,11 +86,11 @@ impl From<&PathDenial> for Cause {
 }
 
 impl View {
-    /// Whether a principal may have a session now. The first of these that denies it is the cause: tenant,
-    /// password or token, authority path, certificate, validity period, key, the settings
-    /// `client_certificate` and `anonymous`.
+    /// Decides whether a principal may have a session now. The checks run in this order, and the first
+    /// failure is the cause: tenant, password or token, authority path, certificate, validity period, key. A
+    /// client without a certificate is checked against the settings `client_certificate` and `anonymous`.
     pub fn verdict(&self, principal: &Principal, now: Millis) -> Verdict {
-        // A credential whose denial was pruned has expired, whatever this clock says.
+        // A credential whose denial was pruned counts as expired, even if the local clock is behind.
         self.check(principal, now.max(self.horizon())).map_or_else(Verdict::Deny, |()| Verdict::Allow)
     }
 
@@ -144,7 +144,7 @@ impl View {
         )
     }
 
-    /// The worst denial on the authority path of the principal's certificate.
+    /// The most severe denial on the authority path of the principal's certificate.
     pub fn path_denial(&self, principal: &Principal) -> Option<PathDenial> {
         let Credential::Certificate { authority, chain, .. } = &principal.credential else { return None };
         let denial =
@@ -192,8 +192,8 @@ impl View {
         })
     }
 
-    /// Whether the principal's persistent session ends, because a credential, its path or its tenant is
-    /// denied for good.
+    /// Whether the principal's persistent session must be deleted, because a credential, its authority path
+    /// or its tenant is permanently denied.
     ///
     /// A suspension keeps the session. So does a certificate that is revoked as superseded, even if its
     /// authority is revoked afterwards: the device resumes the session with its new certificate.

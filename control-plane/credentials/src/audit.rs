@@ -1,4 +1,4 @@
-//! The audit log: a chain of hashes, so that an entry cannot be changed, dropped or moved without a trace.
+//! The audit log: a hash chain, so that changing, removing or reordering an entry is detectable.
 //!
 //! The hash of an entry is SHA-256 over these bytes, numbers big-endian:
 //!
@@ -20,35 +20,35 @@ use crate::records::AuditEntry;
 /// The domain separator for entry hashes.
 const DOMAIN: &[u8] = b"revoq-audit-1\n";
 
-/// The hash before the first entry.
+/// The `previous_hash` of the first entry.
 pub const GENESIS: [u8; 32] = [0; 32];
 
-/// Where a chain is broken.
+/// A break in the hash chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AuditFault {
     /// An entry is missing, repeated or moved.
-    #[error("entry {found} stands where entry {expected} should: entries were removed, added or moved")]
+    #[error("found entry {found} instead of entry {expected}: entries were removed, added or moved")]
     Number {
         /// The expected entry number.
         expected: u64,
         /// The actual entry number.
         found: u64,
     },
-    /// An entry does not follow from the one before it.
-    #[error("entry {number} does not continue the entry before it: one of the two was replaced")]
+    /// An entry's `previous_hash` is not the hash of the previous entry.
+    #[error("entry {number} does not chain to the previous entry: one of the two was replaced")]
     Chain {
         /// The entry number.
         number: u64,
     },
-    /// An entry's own hash does not fit its fields.
-    #[error("entry {number} was changed: its hash does not fit its fields")]
+    /// An entry's hash does not match its fields.
+    #[error("entry {number} was changed: its hash does not match its fields")]
     Hash {
         /// The entry number.
         number: u64,
     },
 }
 
-/// Verifies a chain entry by entry, from number 1 or from the first that it is given.
+/// Verifies the hash chain one entry at a time, starting at entry 1 or at any later entry.
 #[derive(Debug, Clone, Default)]
 pub struct Verifier {
     last: Option<(u64, [u8; 32])>,
@@ -88,20 +88,20 @@ impl Verifier {
         Ok(())
     }
 
-    /// The number and hash of the last entry that was good.
+    /// The number and hash of the last verified entry.
     pub fn last(&self) -> Option<(u64, [u8; 32])> {
         self.last
     }
 }
 
-/// Verifies consecutive entries; the first may be any.
+/// Verifies consecutive entries, starting at any entry number.
 pub fn verify<'a>(entries: impl IntoIterator<Item = &'a AuditEntry>) -> Result<(), AuditFault> {
     let mut verifier = Verifier::new();
     entries.into_iter().try_for_each(|entry| verifier.check(entry))
 }
 
-/// The tenant that an entry is about, as its subject names it. `None`: it is about the cluster, or names
-/// something that was not found in any tenant.
+/// The tenant named in an entry's subject. `None` if the entry concerns the whole cluster, or an object that
+/// was not found in any tenant.
 pub fn tenant(entry: &AuditEntry) -> Option<TenantName> {
     let subject = entry.subject.strip_prefix("sessions of ").unwrap_or(&entry.subject);
     let words: Vec<&str> = subject.split(' ').take(5).collect();
@@ -128,7 +128,7 @@ pub fn hash(entry: &AuditEntry) -> [u8; 32] {
     }
     let AuditEntry { actor, action, subject, before, after, detail, outcome, .. } = entry;
     for text in [actor, action, subject, before, after, detail, outcome] {
-        let length = u32::try_from(text.len()).expect("texts of an entry are bounded when it is written");
+        let length = u32::try_from(text.len()).expect("entry fields are truncated when they are written");
         sha.update(length.to_be_bytes());
         sha.update(text.as_bytes());
     }

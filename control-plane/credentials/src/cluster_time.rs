@@ -1,29 +1,29 @@
 //! Cluster time: a time that no single wrong clock can move.
 //!
-//! Pruning a denial and expiring a session or message cannot be undone, so none of them trusts one wall
-//! clock. Each replica keeps a [`ClusterTime`]. It advances with the monotonic clock, and is corrected from
-//! the wall clocks of a majority of the voters. A single voter has nobody to compare with, and rejects any
-//! jump that its monotonic clock does not show.
+//! Pruning a denial and expiring a session or message cannot be undone, so they do not rely on a single wall
+//! clock. Each replica keeps a [`ClusterTime`], which advances with the monotonic clock and is corrected from
+//! the wall clocks of a majority of the voters. A single voter has no peers to compare with, so it rejects
+//! any jump that its monotonic clock does not confirm.
 
 use crate::ids::Millis;
 
-/// A wall clock within this many milliseconds of cluster time is correct, and is used as it is.
+/// A wall clock within this many milliseconds of cluster time is considered correct and is used unadjusted.
 pub const SKEW_TOLERANCE_MS: u64 = 2_000;
 
 /// The longest downtime, in milliseconds, that a single voter accepts after a reboot. The monotonic clock
-/// restarts with the machine, so a shorter forward jump cannot be told from downtime. Far below the time for
-/// which denials outlive their credentials.
+/// restarts with the machine, so a shorter forward jump is indistinguishable from downtime. This is far less
+/// than the time for which a denial is retained after its credential expires.
 pub const DOWNTIME_MAX_MS: u64 = 7 * 24 * 3_600_000;
 
-/// For this many milliseconds after a reboot, a single voter follows corrections of its clock: NTP steps it
-/// early on.
+/// For this many milliseconds after a reboot, a single voter follows corrections of its wall clock, because
+/// NTP steps the clock soon after boot.
 pub const SETTLING_MS: u64 = 15 * 60_000;
 
-/// A single voter approaches a wall clock that differs by up to this many milliseconds gradually, so drift
-/// and small steps need no operator.
+/// A single voter slews cluster time towards a wall clock that differs by up to this many milliseconds, so
+/// that drift and small steps need no operator action.
 pub const SLEW_RANGE_MS: u64 = 5 * 60_000;
 
-/// Slewing moves cluster time by one part in this many of the elapsed time.
+/// Slewing adjusts cluster time by at most the elapsed time divided by this number.
 const SLEW_PART: u64 = 100;
 
 /// Both clocks of a machine, read at the same moment.
@@ -38,9 +38,9 @@ pub struct Clocks {
 /// Another voter's response to a query for its clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
-    /// Its wall clock.
+    /// The voter's wall clock.
     pub wall: Millis,
-    /// Its cluster time, if that is verified.
+    /// The voter's cluster time, if verified.
     pub verified: Option<Millis>,
     /// The local monotonic clock at the moment of the reading.
     pub monotonic: u64,
@@ -64,14 +64,14 @@ pub struct Checkpoint {
     pub monotonic: Option<u64>,
 }
 
-/// A clock, as its distance in milliseconds from the local monotonic clock. It changes only when that clock
-/// drifts or jumps.
+/// A clock's offset in milliseconds from the local monotonic clock. It changes only if the clock drifts or
+/// jumps.
 type Offset = i128;
 
 /// One replica's estimate of cluster time.
 ///
-/// Call [`update`](Self::update) about once a second, and store the [`checkpoint`](Self::checkpoint) now and
-/// then. Between updates a jump of the wall clock has no effect.
+/// Call [`update`](Self::update) about once a second, and store the [`checkpoint`](Self::checkpoint)
+/// periodically. Between updates, a jump of the wall clock has no effect.
 ///
 /// | state | [`stamp`](Self::stamp) | [`now`](Self::now) |
 /// |---|---|---|
@@ -91,8 +91,8 @@ pub struct ClusterTime {
 }
 
 impl ClusterTime {
-    /// The estimate of a replica that starts. Without a reboot in between, it continues from the checkpoint
-    /// as verified.
+    /// Creates the estimate at startup. If the machine has not rebooted since the checkpoint, the time
+    /// continues from the checkpoint and is verified.
     #[must_use]
     pub fn new(local: Clocks, checkpoint: Option<Checkpoint>) -> ClusterTime {
         let started = local.monotonic;
@@ -103,7 +103,7 @@ impl ClusterTime {
         ClusterTime { verified, floor, committed: Millis(0), started, updated: started }
     }
 
-    /// Takes the result of one round of queries: at most one reading of each other voter.
+    /// Updates the estimate from one round of queries, with at most one reading from each other voter.
     pub fn update(&mut self, local: Clocks, voters: Voters, readings: &[Reading]) {
         match (voters, readings) {
             (Voters { count: 1, includes_self: true }, _) => self.update_alone(local),
@@ -116,18 +116,19 @@ impl ClusterTime {
         self.updated = local.monotonic;
     }
 
-    /// Notes the time of the last committed command. It matters only while the time is not verified.
+    /// Records the time of the last committed command. It is used only while cluster time is not verified.
     pub fn handle_committed(&mut self, time: Millis) {
         self.committed = time;
     }
 
-    /// Takes the wall clock as correct: at bootstrap, and when an operator confirms a jump.
+    /// Accepts the wall clock as correct. Called at bootstrap, and when an operator confirms a jump.
     pub fn accept(&mut self, local: Clocks) {
         self.verify(offset(local.wall, local.monotonic));
     }
 
-    /// The time for commands and log entries, and so for every irreversible step. Always available: when the
-    /// time is not verified it is too early rather than too late, and prunes or expires nothing prematurely.
+    /// The timestamp for commands and log entries, and so for every irreversible step. It is always
+    /// available. While the time is not verified, the timestamp errs on the early side, so nothing is pruned
+    /// or expires prematurely.
     #[must_use]
     pub fn stamp(&self, local: Clocks) -> Millis {
         match (self.verified, self.floor) {
@@ -162,7 +163,8 @@ impl ClusterTime {
         Some(i64::try_from(skew).unwrap_or(if skew < 0 { i64::MIN } else { i64::MAX }))
     }
 
-    /// The state to store. `None` while the time is not verified: the stored checkpoint then stays as it is.
+    /// The state to store. `None` while the time is not verified, in which case the stored checkpoint
+    /// remains.
     #[must_use]
     pub fn checkpoint(&self, local: Clocks) -> Option<Checkpoint> {
         let time = time(self.verified?, local.monotonic);
@@ -173,11 +175,11 @@ impl ClusterTime {
         (self.verified, self.floor) = (Some(offset), None);
     }
 
-    /// While a minority of the clocks is wrong, the true time lies between the latest time that a majority
-    /// has reached and the earliest that a majority has not passed. With readings of all of an odd number of
-    /// voters, both are the median. With fewer they may be far apart, and the previous estimate decides: a
-    /// clock that is behind must not move the time either, because deadlines that were set by it would expire
-    /// when it is corrected.
+    /// As long as only a minority of the clocks is wrong, the true time lies between the latest time that a
+    /// majority has reached and the earliest time that a majority has not passed. With readings from all of
+    /// an odd number of voters, both bounds are the median. With fewer readings the bounds may be far apart,
+    /// and the previous estimate is clamped to them. A slow clock must not move the time either: deadlines
+    /// based on it would expire as soon as it is corrected.
     fn update_by_majority(&mut self, local: Clocks, voters: Voters, readings: &[Reading]) {
         let of_peers = readings.iter().filter_map(|peer| Some(offset(peer.verified?, peer.monotonic)));
         let estimate = self.verified.or_else(|| of_peers.min());

@@ -1,7 +1,7 @@
 //! CBOR helpers shared by rows, commands and events.
 
-/// A field-less enum as its number. Numbers that this build does not know are errors, also inside an
-/// `Option`, where the derived code would read them as absent.
+/// Encodes a fieldless enum as its numeric code. An unknown code is a decoding error, even inside an
+/// `Option`, where the derived implementation would decode it as `None`.
 macro_rules! numbered {
     ($Type:ident, $what:literal) => {
         impl<C> minicbor::Encode<C> for $Type {
@@ -21,7 +21,7 @@ macro_rules! numbered {
             ) -> Result<Self, minicbor::decode::Error> {
                 let code = decoder.u8()?;
                 Self::from_code(code).ok_or_else(|| {
-                    minicbor::decode::Error::message(format!(concat!($what, " {} is not known"), code))
+                    minicbor::decode::Error::message(format!(concat!("unknown ", $what, " {}"), code))
                 })
             }
         }
@@ -29,7 +29,7 @@ macro_rules! numbered {
 }
 pub(crate) use numbered;
 
-/// `Option<Vec<u8>>` as a byte string or null.
+/// Encodes `Option<Vec<u8>>` as a byte string or null.
 pub(crate) mod optional_bytes {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder, data::Type};
@@ -56,7 +56,7 @@ pub(crate) mod optional_bytes {
         Ok(Some(decoder.bytes()?.to_vec()))
     }
 
-    #[expect(clippy::unnecessary_wraps, reason = "the signature that the derive asks for")]
+    #[expect(clippy::unnecessary_wraps, reason = "the derive macro requires this signature")]
     pub(crate) fn nil() -> Option<Option<Vec<u8>>> {
         Some(None)
     }

@@ -31,13 +31,13 @@ pub const COMMAND_VERSION: u16 = 1;
 /// A requested change.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Command {
-    /// [`COMMAND_VERSION`] of the proposer.
+    /// The proposer's [`COMMAND_VERSION`].
     #[n(0)]
     pub version: u16,
     /// The caller, for the audit log. At most 256 bytes.
     #[n(1)]
     pub actor: String,
-    /// When, by the proposer's clock.
+    /// When the command was proposed, by the proposer's clock.
     #[n(2)]
     pub time: Millis,
     /// The operation to apply.
@@ -49,7 +49,7 @@ pub struct Command {
 }
 
 impl Command {
-    /// A command of this build's version.
+    /// Creates a command with this build's version.
     pub fn new(actor: impl Into<String>, time: Millis, operation: Operation) -> Command {
         Command { version: COMMAND_VERSION, actor: actor.into(), time, operation, once: None }
     }
@@ -65,7 +65,7 @@ impl Command {
     }
 }
 
-/// A certificate to add. Its state, times of use and revision are `apply`'s to set.
+/// A certificate to add. `apply` sets its state, usage times and revision.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "as in `Certificate`")]
 pub struct NewCertificate {
@@ -93,8 +93,8 @@ pub struct NewCertificate {
     pub not_after: Millis,
     #[cbor(n(11), with = "minicbor::bytes")]
     pub der: Vec<u8>,
-    /// The registration data of a registered leaf. If it is absent, the first release can also apply the
-    /// command.
+    /// The registration data of a registered leaf. The first release can apply the command only if this is
+    /// `None`.
     #[n(12)]
     pub registration: Option<Registration>,
     /// Set if the authority's first-use rule registers the leaf.
@@ -102,7 +102,7 @@ pub struct NewCertificate {
     pub taken: Option<Taken>,
 }
 
-/// A password to set. Its state, fingerprint, times of use and revision are `apply`'s to set.
+/// A password to set. `apply` sets its state, fingerprint, usage times and revision.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "as in `Password`")]
 pub struct NewPassword {
@@ -116,13 +116,13 @@ pub struct NewPassword {
     pub verifier: Verifier,
     #[n(4)]
     pub client_id: Option<String>,
-    /// The username's fingerprint as a token, to ensure that no token equals it. Absent while there are no
-    /// tokens.
+    /// The fingerprint that the username would have as a token, used to check that it is not one. `None`
+    /// while there are no tokens.
     #[n(5)]
     pub as_token: Option<Fingerprint>,
 }
 
-/// A token to add. Its state, times and revision are `apply`'s to set.
+/// A token to add. `apply` sets its state, times and revision.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "as in `Token`")]
 pub struct NewToken {
@@ -136,6 +136,7 @@ pub struct NewToken {
     pub not_after: Option<Millis>,
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for NewToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NewToken { fingerprint, tenant, device, .. } = self;
@@ -143,6 +144,7 @@ impl fmt::Display for NewToken {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for NewPassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NewPassword { tenant, username, device, .. } = self;
@@ -186,12 +188,12 @@ pub enum Operation {
     /// Creates a tenant.
     #[n(1)]
     CreateTenant {
-        /// Its name.
+        /// The tenant name.
         #[n(0)]
         name: TenantName,
     },
-    /// Creates an authority, or trusts an external one (without a key). Its status and time of creation are
-    /// set by `apply`.
+    /// Creates an authority, or trusts an external one, which has no key. `apply` sets its status and
+    /// creation time.
     #[n(2)]
     CreateAuthority {
         /// The authority.
@@ -204,21 +206,21 @@ pub enum Operation {
         /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// Its name.
+        /// The device name.
         #[n(1)]
         name: DeviceName,
-        /// Its labels.
+        /// The device's labels.
         #[n(2)]
         labels: Labels,
     },
-    /// Adds a certificate that was issued, or registers a leaf; creates the device where it is absent.
+    /// Adds an issued certificate or registers a leaf. Creates the device if it does not exist.
     #[n(4)]
     AddCertificate {
         /// The certificate.
         #[n(0)]
         certificate: Box<NewCertificate>,
     },
-    /// Changes states.
+    /// Suspends, reactivates, revokes or deletes the selected objects.
     #[n(5)]
     Transition {
         /// The targets.
@@ -237,7 +239,7 @@ pub enum Operation {
         /// The setting; see [`settings::definitions`](crate::settings::definitions).
         #[n(0)]
         key: String,
-        /// `None`: back to the default.
+        /// The new value. `None` restores the default.
         #[n(1)]
         value: Option<String>,
         /// If set, the change applies only if the setting has this value.
@@ -264,11 +266,12 @@ pub enum Operation {
         /// `None` removes the value.
         #[n(2)]
         value: Option<String>,
-        /// If present, the change is refused unless this is the value in force.
+        /// If set, the change applies only if the setting has this value.
         #[n(3)]
         before: Option<String>,
     },
-    /// Credentials that authenticated. Makes inactive ones active; unknown ones are passed over.
+    /// Records successful authentications, and activates inactive credentials. Unknown credentials are
+    /// skipped.
     #[n(7)]
     RecordUsage {
         /// The credentials; at most 1,000.
@@ -285,7 +288,7 @@ pub enum Operation {
         #[n(0)]
         token: JoinToken,
     },
-    /// Adds a node, using up a join token.
+    /// Adds a node, consuming one use of a join token.
     #[n(9)]
     JoinNode {
         /// SHA-256 of the token's secret.
@@ -326,17 +329,17 @@ pub enum Operation {
     /// Removes the administrator of this name from one tenant.
     #[n(44)]
     RemoveAdministratorWithin {
-        /// `None`: the cluster-wide administrator.
+        /// The tenant, or `None` for a cluster-wide administrator.
         #[n(0)]
         tenant: Option<TenantName>,
-        /// Its name.
+        /// The administrator name.
         #[n(1)]
         name: AdministratorName,
     },
     /// Replaces the keys of TLS session tickets.
     #[n(13)]
     RotateTicketKeys {
-        /// The whole new list.
+        /// The complete new list of keys.
         #[n(0)]
         keys: SealedTicketKeys,
     },
@@ -353,7 +356,7 @@ pub enum Operation {
         /// The code of the refusal.
         #[n(2)]
         code: String,
-        /// Its text.
+        /// The message of the refusal.
         #[n(3)]
         detail: String,
     },
@@ -364,10 +367,10 @@ pub enum Operation {
         #[n(0)]
         password: Box<NewPassword>,
     },
-    /// Links registered certificates to an authority above them. The proposer has verified the signatures.
+    /// Links registered certificates to an authority on their path. The proposer has verified the signatures.
     #[n(16)]
     LinkCertificates {
-        /// The authority's tenant. Certificates of other tenants are noted as overlaps.
+        /// The authority's tenant. Certificates of other tenants are recorded as overlaps.
         #[n(0)]
         tenant: TenantName,
         /// The authority.
@@ -432,7 +435,7 @@ pub enum Operation {
         /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// The topics.
+        /// The topic map.
         #[n(1)]
         map: TopicMap,
         /// `false` deletes the map.
@@ -511,7 +514,7 @@ pub enum Operation {
         /// The TLS session ticket keys.
         #[n(2)]
         ticket_keys: SealedTicketKeys,
-        /// At which revision the backup was made.
+        /// The revision of the backup.
         #[n(3)]
         revision: Revision,
         /// When the backup was made.
@@ -528,7 +531,7 @@ pub enum Operation {
     /// Records how much of the lost cluster's audit log has been replayed.
     #[n(30)]
     NoteReplay {
-        /// The last entry.
+        /// The last replayed entry.
         #[n(0)]
         until: AuditHead,
         /// Whether the replay is complete, so that devices are accepted.
@@ -548,17 +551,18 @@ pub enum Operation {
     /// Stores completed fences.
     #[n(32)]
     KeepFences {
-        /// In the order of their revisions.
+        /// The fences, ordered by revision.
         #[n(0)]
         fences: Vec<KeptFence>,
         /// No fence up to this revision is missing.
         #[n(1)]
         until: Revision,
     },
-    /// Takes the next step of the repair that [`query::needs_repair`](crate::query::needs_repair) calls for.
+    /// Runs the next step of the repair; see [`query::needs_repair`](crate::query::needs_repair).
     #[n(33)]
     Repair {},
-    /// Notes that every certificate that was registered before an authority was trusted is linked to it.
+    /// Records that an authority is linked to all its certificates that were registered before it was
+    /// trusted.
     #[n(34)]
     FinishLinking {
         /// The authority's tenant.
@@ -588,17 +592,18 @@ pub enum Operation {
         #[n(1)]
         issued: Millis,
     },
-    /// Puts a feature in use and does nothing else: for features that no other command of this log needs.
+    /// Marks a feature as in use and does nothing else. Needed for features that no other command in this log
+    /// requires.
     #[n(46)]
     UseFeature {
-        /// Its [name](crate::Feature::name).
+        /// The feature's [name](crate::Feature::name).
         #[n(0)]
         name: String,
     },
 }
 
 impl Operation {
-    /// The operation that gives a setting a value, or its default.
+    /// Returns the operation that sets a setting to a value, or to its default.
     pub fn set_setting(key: String, value: Option<String>, before: Option<String>) -> Operation {
         if key == MESSAGE_ACCESS && value == Some(MessageAccess::Withhold.to_string()) {
             return Operation::WithholdPayloads { before };
@@ -609,7 +614,8 @@ impl Operation {
         Operation::SetSetting { key, value, before }
     }
 
-    /// Its name in events and in the audit log.
+    /// The action name in events and in the audit log. The text is frozen: all releases must write the same
+    /// entries.
     pub fn action(&self) -> &str {
         match self {
             Operation::Initialize { .. } => "initialize",
@@ -673,7 +679,7 @@ impl Operation {
         }
     }
 
-    /// The subject for the audit log.
+    /// The subject for the audit log. The text is frozen: all releases must write the same entries.
     pub fn subject(&self) -> String {
         match self {
             Operation::Initialize { cluster, .. } => format!("cluster {}", cluster.name),

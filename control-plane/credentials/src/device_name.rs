@@ -9,7 +9,7 @@ use crate::features::Feature;
 use crate::names::{NameError, text};
 
 text!(
-    /// A device of a tenant.
+    /// The name of a device within its tenant.
     ///
     /// A name has 1 to 128 Unicode characters, none of them `/` or invisible. Interior spaces are allowed.
     ///
@@ -18,7 +18,7 @@ text!(
     DeviceName
 );
 
-/// The rule, and how a text breaks it.
+/// Builds an error that states the rule and the violation.
 macro_rules! broken {
     ($how:literal) => {
         Err(concat!("1 to 128 characters, none of them `/` or invisible; ", $how))
@@ -26,7 +26,7 @@ macro_rules! broken {
 }
 
 impl DeviceName {
-    /// The longest, in characters. Each has up to 4 bytes.
+    /// The maximum length in characters, each of up to 4 bytes.
     pub const LENGTH_MAX: usize = 128;
 
     /// The feature that this name requires, or `None` if every release accepts it.
@@ -59,23 +59,23 @@ impl<'b, C> Decode<'b, C> for DeviceName {
 
 fn check(name: &str) -> Result<(), &'static str> {
     if name.is_empty() {
-        return broken!("this is blank");
+        return broken!("the name is blank");
     }
     if name.chars().count() > DeviceName::LENGTH_MAX {
-        return broken!("this is longer");
+        return broken!("the name is too long");
     }
     if name.contains('/') {
-        return broken!("this has a `/`, which stands between a tenant and its device");
+        return broken!("the name contains `/`, which separates tenant and device");
     }
     if name.contains(is_invisible) {
-        return broken!("this has an invisible one");
+        return broken!("the name contains an invisible character");
     }
     Ok(())
 }
 
-/// Control characters, line separators, and those format characters (Unicode's category Cf) that only hide
-/// something or turn the text around them. The joiners U+200C and U+200D are not among them: Persian, the
-/// scripts of India and emoji need them.
+/// Whether a character is a control character, a line separator, or a format character (Unicode category Cf)
+/// that only hides or reorders text. The joiners U+200C and U+200D are allowed, because Persian, Indic
+/// scripts and emoji need them.
 fn is_invisible(character: char) -> bool {
     character.is_control()
         || matches!(character,

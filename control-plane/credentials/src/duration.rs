@@ -1,8 +1,8 @@
 //! Human-readable durations, with one syntax for all settings, flags and files.
 //!
-//! `apply` alone reads them more strictly, as the first release did, so that replicas of different versions
-//! agree: [`settings::replicated`](crate::settings::replicated) puts a value into that form before it becomes
-//! a command.
+//! Only `apply` uses the stricter syntax of the first release, so that replicas of different versions agree.
+//! [`settings::to_replicated_form`](crate::settings::to_replicated_form) converts a value to that syntax
+//! before it is proposed.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const EXPECTED: &str = "expected a duration such as 250ms, 90s, 2h, 7d or 1h 30m
 const SECOND: u128 = 1_000_000_000;
 const DAY: u128 = 86_400 * SECOND;
 
-/// Each unit with its names and nanoseconds. A month is 30.44 days, a year 365.25.
+/// The names of each unit, and its length in nanoseconds. A month is 30.44 days, and a year 365.25 days.
 const UNITS: [(&[&str], u128); 10] = [
     (&["ns", "nsec", "nanos"], 1),
     (&["us", "usec", "\u{b5}s", "\u{3bc}s"], 1_000),
@@ -25,7 +25,7 @@ const UNITS: [(&[&str], u128); 10] = [
     (&["y", "yr", "yrs", "year", "years"], 31_557_600 * SECOND),
 ];
 
-/// A number with its unit, `250ms`, `90s`, `1.5h`, or several that are added, `1h 30m`. Zero needs no unit.
+/// Parses a number with a unit (`250ms`, `90s`, `1.5h`) or a sum of several (`1h 30m`). Zero needs no unit.
 ///
 /// # Errors
 /// Returns a description of the expected syntax.
@@ -49,7 +49,8 @@ fn sum(text: &str) -> Option<Duration> {
     total
 }
 
-/// Also returns `None` if the result is not a whole number of nanoseconds.
+/// Multiplies a number by a unit. `None` if either is invalid, or if the result overflows or is not a whole
+/// number of nanoseconds.
 fn product(number: &str, unit: &str) -> Option<Duration> {
     let (_, unit) = UNITS.iter().find(|(names, _)| names.contains(&unit))?;
     let number: String = number.split_whitespace().collect();
@@ -70,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_with_units_and_their_sums() {
+    fn parses_numbers_with_units_and_sums() {
         for (text, milliseconds) in [
             ("0", 0),
             (" 0 ", 0),
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_told_what_is_expected() {
+    fn invalid_durations_report_the_expected_syntax() {
         for text in [
             "",
             " ",

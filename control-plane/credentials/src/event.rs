@@ -19,7 +19,7 @@ pub struct Event {
     /// The command's position in the log.
     #[n(0)]
     pub revision: Revision,
-    /// When it was proposed.
+    /// When the command was proposed.
     #[n(1)]
     pub time: Millis,
     /// The caller.
@@ -28,7 +28,7 @@ pub struct Event {
     /// The [action](crate::Operation::action).
     #[n(3)]
     pub action: String,
-    /// In the order in which they are to be applied.
+    /// The changes, in the order in which they must be applied.
     #[n(4)]
     pub changes: Vec<Change>,
 }
@@ -60,16 +60,16 @@ pub enum Change {
     /// A credential left the denied set: it was reactivated, registered again, or pruned long after expiry.
     #[n(1)]
     Allowed(#[n(0)] Fingerprint),
-    /// A tenant was created or changed its state; deleted: gone.
+    /// A tenant was created or changed state. A deleted tenant is removed from the view.
     #[n(2)]
     Tenant {
-        /// Its name.
+        /// The tenant name.
         #[n(0)]
         name: TenantName,
-        /// Its new state.
+        /// The tenant's new state.
         #[n(1)]
         state: State,
-        /// When it was created.
+        /// The creation time.
         #[n(2)]
         created: Millis,
     },
@@ -79,18 +79,18 @@ pub enum Change {
     /// The effective value of a setting.
     #[n(4)]
     Setting {
-        /// The setting.
+        /// The key of the setting.
         #[n(0)]
         key: String,
-        /// The value in force.
+        /// The effective value.
         #[n(1)]
         value: String,
     },
-    /// A certificate was added or a password was set, which invalidates cached lookups. A password is
-    /// identified by its [`look_up_key`](crate::Password::look_up_key).
+    /// A certificate or token was added, or a password was set, which invalidates cached lookups. A password
+    /// is identified by its [`look_up_key`](crate::Password::look_up_key).
     #[n(5)]
     Registered(#[n(0)] Fingerprint),
-    /// A node was removed: its sessions and links are to be cut.
+    /// A node was removed. Its sessions must be cut and its links closed.
     #[n(6)]
     NodeRemoved(#[n(0)] NodeId),
     /// New keys for TLS session tickets.
@@ -120,7 +120,7 @@ pub enum Change {
     /// A policy was detached.
     #[n(13)]
     Detached(#[n(0)] TenantName, #[n(1)] PolicyName, #[n(2)] Attachment),
-    /// The broker nodes of a name are drained.
+    /// The broker nodes with this name are being drained.
     #[n(16)]
     Drained(#[n(0)] Drained),
     /// The broker nodes with this name are no longer drained.
@@ -132,8 +132,8 @@ pub enum Change {
     /// A serial number was revoked.
     #[n(19)]
     SerialRevoked(#[n(0)] RevokedSerial),
-    /// The denials of credentials that expired before this time may have been pruned. Such credentials count
-    /// as expired, whatever a broker node's clock says.
+    /// The pruning horizon. Credentials that expired before this time may have had their denials pruned, so
+    /// they count as expired regardless of a broker node's clock.
     #[n(20)]
     Horizon(#[n(0)] Millis),
 }
@@ -149,8 +149,8 @@ pub struct Rebalance {
     pub duration_ms: u64,
 }
 
-/// A member of the denied set. The state is the credential's effective one: the worse of its own and its
-/// device's. The password that another one of the same username replaced is in it as suspended.
+/// An entry in the denied set. The state is the credential's effective state: the more severe of its own and
+/// its device's. A replaced password is listed as suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Denial {
     /// The denied credential.
@@ -168,34 +168,34 @@ pub struct Denial {
     pub not_after: Millis,
 }
 
-/// An authority as brokers hold it: without the key.
+/// An authority as broker nodes see it, without the private key.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AuthorityView {
     /// The tenant.
     #[n(0)]
     pub tenant: TenantName,
-    /// Its name.
+    /// The authority name.
     #[n(1)]
     pub name: AuthorityName,
-    /// Its state.
+    /// The authority's state.
     #[n(2)]
     pub state: State,
-    /// Its certificate.
+    /// The authority's certificate, in DER.
     #[cbor(n(3), with = "minicbor::bytes")]
     pub der: Vec<u8>,
     /// SHA-256 of the DER.
     #[n(4)]
     pub fingerprint: Fingerprint,
-    /// Valid from.
+    /// The start of the validity period.
     #[n(5)]
     pub not_before: Millis,
-    /// Valid until, inclusive.
+    /// The end of the validity period, inclusive.
     #[n(6)]
     pub not_after: Millis,
-    /// When it was created.
+    /// The creation time.
     #[n(7)]
     pub created: Millis,
-    /// False for a trusted external authority, whose key we do not have.
+    /// Whether the cluster holds the private key. False for an external authority.
     #[n(8)]
     pub signs: bool,
     /// As in [`Authority`].
@@ -233,7 +233,7 @@ pub struct Peer {
     /// The node name.
     #[n(1)]
     pub name: NodeName,
-    /// `host:port` at which the others reach it.
+    /// The `host:port` at which other broker nodes reach this one.
     #[n(2)]
     pub address: String,
     /// SHA-256 of the certificate that the node presents to its peers.
@@ -242,7 +242,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// `None` for a replica, and for a broker node that the others do not reach.
+    /// `None` for a replica, and for a broker node without a mesh address.
     pub(crate) fn of(node: &Node) -> Option<Peer> {
         let address = node.address.clone().filter(|_| node.kind == NodeKind::Broker)?;
         Some(Peer { node: node.id, name: node.name.clone(), address, fingerprint: node.fingerprint })

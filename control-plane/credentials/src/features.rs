@@ -2,9 +2,9 @@
 //!
 //! Two releases run side by side during an upgrade. A replica skips an unknown command, so its state
 //! diverges; a broker node confirms an unknown setting without applying it. Every addition to the log, the
-//! events or the settings therefore needs a [`Feature`]. The first command that needs a feature puts it in
-//! use permanently, and `apply` records that. The control plane first checks that every replica and broker
-//! node supports the feature, and afterwards rejects nodes that do not.
+//! events or the settings therefore needs a [`Feature`]. When the first command needs a feature, `apply`
+//! permanently marks the feature as in use. The control plane first checks that every replica and broker node
+//! supports the feature, and afterwards rejects nodes that do not.
 
 use std::fmt;
 
@@ -17,23 +17,23 @@ use crate::settings;
 /// A capability that some commands, events or settings require.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Feature {
-    /// Registered certificates are denied with the authorities that signed them.
+    /// Denying an authority also denies the registered certificates that it signed.
     LinkedCertificates,
-    /// Broker nodes learn where the others are reached, and link to each other.
+    /// Broker nodes learn each other's addresses and form a mesh.
     Mesh,
     /// Administrators may be bound to a tenant.
     TenantAdministrators,
-    /// Username and password of CONNECT are checked, and there are tokens.
+    /// The username and password in CONNECT are verified, and devices can have tokens.
     Login,
-    /// Names of devices may have spaces, and characters of any language.
+    /// Device names may contain spaces and non-ASCII characters.
     DeviceNames,
     /// Topic policies.
     Policies,
-    /// External authorities may have rules that register certificates at their first use.
+    /// External authorities can have rules that register certificates on first use.
     FirstUse,
-    /// Sessions, queues and retained messages have a replicated log of their own.
+    /// Sessions, queues and retained messages are stored in the message log.
     Messages,
-    /// The number of replicas can be changed as a whole.
+    /// The set of replicas can be changed in one operation.
     Resize,
     /// Broker nodes can be drained and rebalanced.
     Drain,
@@ -57,7 +57,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// All that this program knows.
+    /// All features that this release supports.
     pub const ALL: [Feature; 18] = [
         Feature::LinkedCertificates,
         Feature::Mesh,
@@ -79,7 +79,7 @@ impl Feature {
         Feature::Quotas,
     ];
 
-    /// Its name in rows, between nodes and for people.
+    /// The feature's name, as stored, sent to other nodes and displayed.
     pub fn name(self) -> &'static str {
         match self {
             Feature::LinkedCertificates => "linked-certificates",
@@ -188,7 +188,7 @@ impl Operation {
         }
     }
 
-    /// The device that it names.
+    /// The device that the operation names.
     fn device(&self) -> Option<&DeviceName> {
         match self {
             Operation::CreateDevice { name, .. }

@@ -9,7 +9,7 @@ use crate::records::Certificate;
 use crate::state::Status;
 use crate::token::Token;
 
-/// A credential of a device. Shown as the audit log names it.
+/// A credential of a device. `Display` formats it as the subject of an audit entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Held {
     /// A certificate, without its DER.
@@ -39,7 +39,7 @@ impl Held {
         }
     }
 
-    /// Names it in the denied set.
+    /// The fingerprint, which identifies the credential in the denied set.
     pub fn fingerprint(&self) -> Fingerprint {
         match self {
             Held::Certificate(certificate) => certificate.fingerprint,
@@ -48,7 +48,7 @@ impl Held {
         }
     }
 
-    /// Its own state.
+    /// The credential's own status, regardless of its device's.
     pub fn status(&self) -> Status {
         match self {
             Held::Certificate(certificate) => certificate.status,
@@ -57,7 +57,7 @@ impl Held {
         }
     }
 
-    /// When it last authenticated.
+    /// When the credential was last used to authenticate.
     pub fn last_used(&self) -> Option<Millis> {
         match self {
             Held::Certificate(certificate) => certificate.last_used,
@@ -83,6 +83,7 @@ impl Held {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Held {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (tenant, device) = (self.tenant(), self.device());

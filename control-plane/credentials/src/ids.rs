@@ -8,8 +8,8 @@ use sha2::{Digest, Sha256};
 
 use crate::names::NameError;
 
-/// Names a credential: SHA-256 of a certificate's DER, or what
-/// [`Password::fingerprint_of`](crate::Password::fingerprint_of) makes. Shown as 64 lower-case hexadecimal
+/// Identifies a credential: the SHA-256 of a certificate's DER, or the result of
+/// [`Password::fingerprint_of`](crate::Password::fingerprint_of). Displayed as 64 lower-case hexadecimal
 /// digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
@@ -25,7 +25,7 @@ impl Fingerprint {
 impl FromStr for Fingerprint {
     type Err = NameError;
 
-    /// Takes 64 hexadecimal digits of either case, with or without colons, as openssl prints them.
+    /// Parses 64 hexadecimal digits in either case, with or without colons, as OpenSSL prints them.
     fn from_str(text: &str) -> Result<Fingerprint, NameError> {
         parse_hex(text).map(Fingerprint).ok_or_else(|| {
             NameError::new(
@@ -74,6 +74,7 @@ impl FromStr for TokenId {
     }
 }
 
+/// Formats an identifier in hexadecimal. The text is frozen because `apply` writes it to the audit log.
 macro_rules! hex {
     ($($Type:ident)*) => {$(
         impl fmt::Display for $Type {
@@ -92,7 +93,7 @@ macro_rules! hex {
 hex!(Fingerprint CertificateId TokenId);
 
 /// A certificate's serial number: 1 to 20 bytes, big-endian, without leading zeros (RFC 5280 section
-/// 4.1.2.2). Shown in hexadecimal with `0x`.
+/// 4.1.2.2). Displayed in hexadecimal with a `0x` prefix.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Serial(Vec<u8>);
 
@@ -115,7 +116,7 @@ impl Serial {
         }
     }
 
-    /// Big-endian, without leading zeros; zero is one zero byte.
+    /// The big-endian bytes, without leading zeros. Zero is a single zero byte.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -124,14 +125,14 @@ impl Serial {
 impl FromStr for Serial {
     type Err = NameError;
 
-    /// As [`SerialText`]; digits alone are decimal.
+    /// Parses the formats of [`ParsedSerialNumber`]. Plain digits are decimal.
     fn from_str(text: &str) -> Result<Serial, NameError> {
         text.parse().map(|SerialText { serial, .. }| serial)
     }
 }
 
-/// A serial number as tools print it and people paste it: `0x10`, `serial=10`, `Serial Number: 16 (0x10)`,
-/// `3F:A9:10`, `3f a9 10`, `10h`.
+/// A serial number parsed from the output of a common tool: `0x10`, `serial=10`, `Serial Number: 16 (0x10)`,
+/// `3F:A9:10`, `3f a9 10` or `10h`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SerialText {
     /// The number.
@@ -144,7 +145,7 @@ impl FromStr for SerialText {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<SerialText, NameError> {
-        // Windows puts an invisible mark of the writing direction in front.
+        // Windows prepends an invisible left-to-right mark.
         let is_seen = |character: &char| !character.is_whitespace() && *character != '\u{200e}';
         let plain = text.chars().filter(is_seen).collect::<String>().to_ascii_lowercase();
         let label = plain.strip_prefix("serial").and_then(|label| label.split_once([':', '=']));
@@ -167,6 +168,7 @@ impl FromStr for SerialText {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Serial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&format!("0x{}", to_hex(&self.0)))
@@ -196,12 +198,12 @@ impl<'b, C> Decode<'b, C> for Serial {
 #[cbor(transparent)]
 pub struct Revision(#[n(0)] pub u64);
 
-/// A broker node or a replica; never used twice.
+/// The id of a broker node or replica. Ids are never reused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct NodeId(#[n(0)] pub u64);
 
-/// Wall-clock time: milliseconds since the Unix epoch, UTC. Shown as RFC 3339.
+/// A wall-clock time in milliseconds since the Unix epoch, UTC. Displayed in RFC 3339 format.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct Millis(#[n(0)] pub u64);
@@ -233,18 +235,21 @@ impl Millis {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Revision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (days, of_day) = (self.0 / 86_400_000, self.0 % 86_400_000);
@@ -270,8 +275,8 @@ fn days(year: u64, month: u64, day: u64) -> Option<u64> {
     (shifted * 365 + leap_days + of_year).checked_sub(719_468)
 }
 
-/// Year, month and day of a number of days since 1970-01-01 in the proleptic Gregorian calendar. Counts in
-/// years that begin in March, so that the leap day is the last of its year.
+/// Converts days since 1970-01-01 to year, month and day in the proleptic Gregorian calendar. Internally,
+/// years begin in March, so that a leap day is the last day of its year.
 fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let (era, of_era) = (shifted / 146_097, shifted % 146_097);
@@ -289,7 +294,8 @@ pub(crate) fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
-/// Hexadecimal digits of either case, colons between bytes allowed; an odd first digit stands for a byte.
+/// Decodes hexadecimal digits in either case, optionally with colons between bytes. A group with an odd
+/// number of digits is padded with a leading zero.
 pub(crate) fn hex_bytes(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len() / 2 + 1);
     for group in text.split(':') {

@@ -8,13 +8,13 @@ use minicbor::{Decode, Encode};
 use crate::codec::numbered;
 use crate::ids::{Millis, NodeId, Revision};
 
-/// The fence of a revision that is effective everywhere.
+/// The result of a completed fence: the revision is effective on every broker node.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct KeptFence {
     /// The fenced revision.
     #[n(0)]
     pub revision: Revision,
-    /// The broker nodes of that time.
+    /// The broker nodes that existed at that time.
     #[n(1)]
     pub nodes: Vec<KeptFenceNode>,
 }
@@ -22,7 +22,7 @@ pub struct KeptFence {
 /// The final state of one broker node in a fence.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct KeptFenceNode {
-    /// Its number.
+    /// The node id.
     #[n(0)]
     pub node: NodeId,
     /// The node name.
@@ -31,28 +31,28 @@ pub struct KeptFenceNode {
     /// How the fence completed on this node.
     #[n(2)]
     pub end: FenceEnd,
-    /// Sessions that it cut.
+    /// The number of sessions that the node cut.
     #[n(3)]
     pub sessions_cut: u64,
     /// The time from the node's receipt of the event until it shut its last gate, in microseconds.
     #[n(4)]
     pub gate_micros: u64,
-    /// From the commit to the leader's receipt of the acknowledgement, microseconds.
+    /// The time from the commit until the leader received the acknowledgement, in microseconds.
     #[n(5)]
     pub confirmed_micros: u64,
-    /// When its lease and grace ended, where it did not confirm.
+    /// When the node's lease and grace period ended, if it did not confirm.
     #[n(6)]
     pub until: Option<Millis>,
 }
 
-/// Why no broker node serves what the revision denies.
+/// How a fence completed on one broker node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceEnd {
     /// The node confirmed the revision.
     Confirmed,
-    /// Its lease and grace were over: it served nobody.
+    /// The node's lease and grace period had expired, so it served no clients.
     Fenced,
-    /// A successor proved that its process had exited. Only in format 3.
+    /// A successor proved that the node's process had exited. Only in format 3.
     Exited,
 }
 
@@ -70,15 +70,15 @@ impl FenceEnd {
     }
 }
 
-numbered!(FenceEnd, "end of a fence");
+numbered!(FenceEnd, "fence result");
 
-/// The extent of the stored fences.
+/// The range and size of the stored fence results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct KeptFences {
-    /// Those of later revisions are still to come.
+    /// Fences are stored up to this revision.
     #[n(0)]
     pub until: Revision,
-    /// Rows of nodes in all of them.
+    /// The total number of node records in the stored fences.
     #[n(1)]
     pub nodes: u64,
 }

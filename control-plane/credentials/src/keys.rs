@@ -1,31 +1,31 @@
-//! The keys of the rows: a two-letter table, then its parts, each text ended by a zero byte, numbers
-//! big-endian. No name holds a zero byte, so no key of one table is a prefix of another's, and parts sort as
-//! their rows should.
+//! Row keys. A key is a two-letter table prefix followed by its components. Strings end in a zero byte and
+//! numbers are big-endian. No name contains a zero byte, so keys are unambiguous and sort by their
+//! components.
 //!
 //! | table | key | row |
 //! |---|---|---|
 //! | `cl` | | [`Cluster`](crate::Cluster) |
-//! | `te` | tenant | [`Tenant`](crate::Tenant), those deleted included: names are not used twice |
-//! | `au` | tenant, authority | [`Authority`](crate::Authority), those deleted included |
+//! | `te` | tenant | [`Tenant`](crate::Tenant), including deleted ones, because names are never reused |
+//! | `au` | tenant, authority | [`Authority`](crate::Authority), including deleted ones |
 //! | `af` | fingerprint | tenant and name of an authority that is not deleted |
 //! | `de` | tenant, device | [`Device`](crate::Device) |
 //! | `la` | tenant, key, value, device | – |
-//! | `ce` | id | [`Certificate`](crate::Certificate); those deleted that an authority issued stay until they expire |
+//! | `ce` | id | [`Certificate`](crate::Certificate); a deleted issued one stays until it expires |
 //! | `cx` | id | its DER |
 //! | `cf` | fingerprint | id |
 //! | `ci` | SHA-256 of the issuer's DER, serial, id | – |
 //! | `ct` | SHA-256 of the issuer's text in normal form, serial, id | – |
 //! | `cr` | id | [`Registration`](crate::Registration) |
-//! | `ck` | SHA-256 of the issuer's DER of a certificate that came with a registered one, id | – |
-//! | `cs` | SHA-256 of the subject's DER of such a certificate, SHA-256 of tenant and certificate, id | – |
+//! | `ck` | SHA-256 of the issuer's DER of an intermediate, id of the leaf registered with it | – |
+//! | `cs` | SHA-256 of the subject's DER of an intermediate, SHA-256 of tenant and intermediate, id | – |
 //! | `cb` | tenant, authority, id | –; registered certificates that are linked to the authority |
 //! | `co` | tenant, authority, id | –; certificates of other tenants below the authority. They may be deleted |
 //! | `cu` | tenant, id | –; certificates that were restored without their DER |
 //! | `lp` | tenant, authority | tenant and name of an authority whose certificates are not all linked yet |
 //! | `sr` | tenant, SHA-256 of the issuer's DER, serial, SHA-256 of its key | [`RevokedSerial`](crate::RevokedSerial) |
-//! | `ns` | tenant | how many of those there are |
+//! | `ns` | tenant | the number of revoked serial numbers |
 //! | `kc` | tenant, [key id](crate::x509::key_id) | –; compromised keys |
-//! | `cd` | tenant, device, id | –; this and the next two without those deleted |
+//! | `cd` | tenant, device, id | –; this index and the next two omit deleted certificates |
 //! | `ca` | tenant, authority (empty: registered leaf), time of issue, id | – |
 //! | `cn` | tenant, time of issue, id | – |
 //! | `pw` | tenant, username | [`Password`](crate::Password) |
@@ -35,32 +35,32 @@
 //! | `td` | tenant, device, fingerprint | – |
 //! | `po` | tenant, policy | [`Policy`](crate::Policy) |
 //! | `px` | tenant, attachment, policy | attachment and name of the policy |
-//! | `np` | tenant | how many of those there are |
+//! | `np` | tenant | the number of attachments |
 //! | `tm` | tenant, client-side topic | [`TopicMap`](crate::TopicMap) |
 //! | `dn` | fingerprint | [`Denial`](crate::Denial): the denied set |
 //! | `dx` | notAfter, fingerprint | – |
 //! | `dp` | notAfter, fingerprint | a [`Denial`](crate::Denial) that was pruned from the denied set |
 //! | `dh` | | the pruning horizon |
-//! | `rp` | | progress of the repair of released data |
+//! | `rp` | | progress of the migration to format 3 |
 //! | `se` | key | value |
 //! | `qu` | tenant (empty: the cluster) | [`QuotaSettings`](crate::settings::quota::QuotaSettings) |
-//! | `fe` | feature | the revision that put it in use |
+//! | `fe` | feature | the revision since which the feature is in use |
 //! | `no` | node | [`Node`](crate::Node) |
 //! | `nf` | fingerprint | node |
 //! | `dr` | name of broker nodes | [`Drained`](crate::Drained) |
 //! | `ad` | administrator, and its tenant if the name is shared | [`Administrator`](crate::Administrator) |
 //! | `df` | fingerprint | administrator |
-//! | `si` | fingerprint | [`SignIn`](crate::SignIn) |
+//! | `si` | fingerprint | [`ConsoleSignIn`](crate::ConsoleSignIn) |
 //! | `fk` | revision | [`KeptFence`](crate::KeptFence) |
-//! | `fh` | | [`KeptFences`](crate::KeptFences) |
+//! | `fh` | | [`StoredFenceRange`](crate::StoredFenceRange) |
 //! | `mf` | | the replica that bootstraps the message log |
-//! | `rb` | | [`Restored`](crate::Restored), until the audit log of the lost cluster was replayed |
-//! | `rq` | key of a request | its outcome |
-//! | `rx` | until when that is kept, key of the request | – |
-//! | `nr` | | how many of those there are |
+//! | `rb` | | [`RestoreState`](crate::RestoreState), until the audit log of the lost cluster was replayed |
+//! | `rq` | idempotency key | the request's outcome |
+//! | `rx` | expiry time of the outcome, idempotency key | – |
+//! | `nr` | | the number of stored outcomes |
 //! | `jt` | hash | [`JoinToken`](crate::JoinToken) |
 //! | `tk` | | ticket keys |
-//! | `nu` | | [`Counts`](crate::query::Counts) of the cluster |
+//! | `nu` | | [`ClusterRowCounts`](crate::query::ClusterRowCounts) of the cluster |
 //! | `nt` | tenant | counts of a tenant |
 //! | `na` | tenant, authority | certificates of an authority |
 //! | `ah` | | number and hash of the last audit entry |
@@ -114,14 +114,14 @@ impl Key {
     }
 }
 
-/// The tenant with which a key begins, after its table.
+/// Parses the tenant name that follows the table prefix of a key.
 pub(crate) fn tenant_of(key: &[u8]) -> Result<TenantName, ReadError> {
     let name = key.get(2..).and_then(|rest| rest.split(|&byte| byte == 0).next());
     let name = name.and_then(|name| std::str::from_utf8(name).ok()).and_then(|name| name.parse().ok());
-    name.ok_or_else(|| ReadError(format!("key {} names no tenant", key.escape_ascii())))
+    name.ok_or_else(|| ReadError(format!("key {} has no valid tenant name", key.escape_ascii())))
 }
 
-/// The whole of a table.
+/// The key prefix of a whole table.
 pub(crate) fn table(table: [u8; 2]) -> Vec<u8> {
     table.to_vec()
 }
@@ -189,7 +189,7 @@ pub(crate) fn registration(id: &CertificateId) -> Vec<u8> {
     Key::of(b"cr").bytes(&id.0).end()
 }
 
-/// Registered certificates that came with one of this issuer (DER); the id follows.
+/// Certificates that were registered with an intermediate from this issuer (DER); the id follows.
 pub(crate) fn companion_issuer(issuer: &[u8]) -> Vec<u8> {
     Key::of(b"ck").bytes(&Sha256::digest(issuer)).end()
 }
@@ -199,7 +199,8 @@ pub(crate) fn intermediates(subject: &Fingerprint) -> Vec<u8> {
     Key::of(b"cs").bytes(&subject.0).end()
 }
 
-/// A tenant's certificates that came with this DER intermediate; the id follows. `None` if it is malformed.
+/// A tenant's certificates that were registered with this intermediate (DER); the id follows. `None` if the
+/// intermediate is malformed.
 pub(crate) fn intermediate(tenant: &TenantName, der: &[u8]) -> Option<Vec<u8>> {
     let digest = Sha256::new().chain_update(tenant.as_str()).chain_update([0]).chain_update(der).finalize();
     Some(Key(intermediates(&Outline::of(der)?.subject)).bytes(&digest).end())
@@ -282,12 +283,12 @@ pub(crate) fn of_tenant(tenant: &TenantName) -> Vec<u8> {
     Key::of(b"cn").text(tenant).end()
 }
 
-/// A key of one of the above with the time of issue.
+/// Appends the time of issue to an index prefix.
 pub(crate) fn issued(prefix: Vec<u8>, issued: Millis) -> Vec<u8> {
     Key(prefix).number(issued.0).end()
 }
 
-/// A key of one of the above with the id.
+/// Appends the certificate id to an index prefix.
 pub(crate) fn with_id(prefix: Vec<u8>, id: &CertificateId) -> Vec<u8> {
     Key(prefix).bytes(&id.0).end()
 }
@@ -390,7 +391,7 @@ pub(crate) fn denied(fingerprint: &Fingerprint) -> Vec<u8> {
     Key::of(&DENIED).bytes(&fingerprint.0).end()
 }
 
-/// Denials by when their certificates expire; the fingerprint follows.
+/// Denials by the expiry time of their credentials; the fingerprint follows.
 pub(crate) fn denied_until(not_after: Millis) -> Vec<u8> {
     Key::of(b"dx").number(not_after.0).end()
 }
@@ -401,7 +402,7 @@ pub(crate) fn denied_expiry(not_after: Millis, fingerprint: &Fingerprint) -> Vec
 
 pub(crate) const PRUNED: [u8; 2] = *b"dp";
 
-/// Pruned denials by when their credentials expire; the fingerprint follows.
+/// Pruned denials by the expiry time of their credentials; the fingerprint follows.
 pub(crate) fn pruned_until(not_after: Millis) -> Vec<u8> {
     Key::of(&PRUNED).number(not_after.0).end()
 }
@@ -456,7 +457,8 @@ pub(crate) fn administrator(name: &AdministratorName) -> Vec<u8> {
     Key::of(&ADMINISTRATORS).text(name).end()
 }
 
-/// For an administrator whose name was taken in another tenant. [`administrator`] is a prefix of it.
+/// The key of an administrator whose name is also used in another tenant. [`administrator`] is a prefix of
+/// it.
 pub(crate) fn administrator_within(name: &AdministratorName, tenant: Option<&TenantName>) -> Vec<u8> {
     Key::of(&ADMINISTRATORS).text(name).text(tenant.map_or("", TenantName::as_str)).end()
 }
@@ -503,7 +505,7 @@ pub(crate) fn request(key: &[u8; 32]) -> Vec<u8> {
     Key::of(b"rq").bytes(key).end()
 }
 
-/// Requests by when they are forgotten; the key follows.
+/// Stored request outcomes by expiry time; the idempotency key follows.
 pub(crate) fn requests_until(time: Millis) -> Vec<u8> {
     Key::of(b"rx").number(time.0).end()
 }

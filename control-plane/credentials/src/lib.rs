@@ -1,16 +1,16 @@
 //! Tenants, devices, certificates, passwords, tokens and authorities: states, commands, events, view.
 //!
-//! This crate is the domain and does no I/O: no clock, no randomness, no sockets, no files. A replica feeds
-//! it [`Command`]s in log order through [`apply()`], which reads through a [`Reader`] and returns the
-//! rows to write, the outcome or refusal, and the [`Event`] for the brokers. A broker feeds those events to
-//! its [`View`] and queries it for a [`Verdict`] on each connection.
+//! This crate is the domain model and does no I/O: no clock, randomness, sockets or files. A replica passes
+//! [`Command`]s in log order to [`apply()`], which reads through a [`Reader`] and returns the rows to write,
+//! the outcome or refusal, and the [`Event`] for broker nodes. A broker node applies those events to its
+//! [`View`] and queries the view for an [`AdmissionVerdict`] on each connection.
 //!
 //! ```text
-//!  administrator ── Command ──▶ apply(reader) ──▶ Applied { writes, result, event }
-//!                                   │                                      │
-//!                         rows, audit entries                              ▼
-//!                                   ▼                          View::apply ──▶ Affected: what to sweep
-//!                            query::* (reads)                  View::verdict(principal, now)
+//!  administrator ── Command ──▶ apply(reader) ──▶ AppliedCommand { writes, result, event }
+//!                                   │                                             │
+//!                         rows, audit entries                                     ▼
+//!                                   ▼                                 View::apply ──▶ AffectedPrincipals
+//!                            query::* (reads)                         View::verdict(principal, now)
 //! ```
 //!
 //! A dry run calls [`apply()`] on the current state and discards the writes, so it reports the same counts as

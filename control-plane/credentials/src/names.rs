@@ -1,4 +1,4 @@
-//! Names, parsed once at the edge: a value of these types obeys its rule.
+//! Validated names. They are parsed once on input, so a value of these types is always valid.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -10,13 +10,13 @@ pub use crate::device_name::DeviceName;
 /// Labels of a device; at most [`LABELS_PER_DEVICE_MAX`](crate::limits::LABELS_PER_DEVICE_MAX).
 pub type Labels = BTreeMap<LabelKey, LabelValue>;
 
-/// A text that is not a value of the field.
+/// An invalid value for a field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field} `{value}` is not valid: {rule}")]
 pub struct NameError {
     /// The field that was being parsed.
     pub field: &'static str,
-    /// The text, cut after 64 characters.
+    /// The invalid value, truncated to 64 characters.
     pub value: String,
     /// The rule for valid values.
     pub rule: &'static str,
@@ -28,7 +28,7 @@ impl NameError {
     }
 }
 
-/// The first 64 characters, and a mark where there are more.
+/// Truncates a value to 64 characters, adding an ellipsis if it was longer.
 pub(crate) fn shorten(value: &str) -> String {
     match value.char_indices().nth(64) {
         None => value.to_owned(),
@@ -36,7 +36,7 @@ pub(crate) fn shorten(value: &str) -> String {
     }
 }
 
-struct Rule {
+struct NameRule {
     field: &'static str,
     text: &'static str,
     length_min: usize,
@@ -45,7 +45,7 @@ struct Rule {
     rest: fn(u8) -> bool,
 }
 
-impl Rule {
+impl NameRule {
     fn check(&self, value: &str) -> Result<(), NameError> {
         let bytes = value.as_bytes();
         let good = (self.length_min..=self.length_max).contains(&bytes.len())
@@ -83,7 +83,7 @@ fn label_value(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"._-".contains(&byte)
 }
 
-/// A type for texts that obey a rule: everything but how one is parsed.
+/// Defines a validated string type, except for its parser.
 macro_rules! text {
     ($(#[$doc:meta])* $Type:ident) => {
         $(#[$doc])*
@@ -144,10 +144,11 @@ macro_rules! name {
         );
 
         impl $Type {
-            const RULE: Rule =
-                Rule { field: $field, text: $text, length_min: $min, length_max: $max, first: $first, rest: $rest };
+            const RULE: NameRule = NameRule {
+                field: $field, text: $text, length_min: $min, length_max: $max, first: $first, rest: $rest
+            };
 
-            /// The longest, in bytes.
+            /// The maximum length in bytes.
             pub const LENGTH_MAX: usize = $max;
         }
 
@@ -169,44 +170,44 @@ macro_rules! name {
 }
 
 name!(
-    /// An isolated namespace. `default` always exists.
+    /// The name of a tenant. The tenant `default` always exists.
     TenantName, "tenant", 1..=64, lower_or_digit, lower_name,
-    "1 to 64 of a-z 0-9 . _ -, starting with a letter or digit"
+    "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
-    /// A certificate authority of a tenant.
+    /// The name of a certificate authority within its tenant.
     AuthorityName, "authority", 1..=64, lower_or_digit, lower_name,
-    "1 to 64 of a-z 0-9 . _ -, starting with a letter or digit"
+    "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
-    /// A policy of a tenant.
+    /// The name of a policy within its tenant.
     PolicyName, "policy", 1..=64, lower_or_digit, lower_name,
-    "1 to 64 of a-z 0-9 . _ -, starting with a letter or digit"
+    "1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
 );
 name!(
     /// The name of a password within its tenant. It is ASCII, so `SASLprep` (RFC 4013) does not change it.
     Username, "username", 1..=128, username, username,
-    "1 to 128 printable ASCII characters, neither space nor /"
+    "1 to 128 printable ASCII characters, except space and /"
 );
 name!(
-    /// A person or a program that administers the cluster.
+    /// The name of a person or API client that administers the cluster.
     AdministratorName, "administrator", 1..=64, alphanumeric, mixed_name,
-    "1 to 64 of A-Z a-z 0-9 . _ : @ -, starting with a letter or digit"
+    "1 to 64 characters from A-Z a-z 0-9 . _ : @ -, starting with a letter or digit"
 );
 name!(
-    /// A broker node or a replica.
+    /// The name of a broker node or replica.
     NodeName, "node", 1..=64, alphanumeric, mixed_name,
-    "1 to 64 of A-Z a-z 0-9 . _ : @ -, starting with a letter or digit"
+    "1 to 64 characters from A-Z a-z 0-9 . _ : @ -, starting with a letter or digit"
 );
 name!(
     /// The key of a device's label.
     LabelKey, "label key", 1..=63, label_key, label_key,
-    "1 to 63 of A-Z a-z 0-9 . _ / -"
+    "1 to 63 characters from A-Z a-z 0-9 . _ / -"
 );
 name!(
     /// The value of a device's label; may be empty.
     LabelValue, "label value", 0..=63, label_value, label_value,
-    "at most 63 of A-Z a-z 0-9 . _ -"
+    "at most 63 characters from A-Z a-z 0-9 . _ -"
 );
 
 impl Username {

@@ -16,10 +16,10 @@ pub struct Once {
     pub request: [u8; 32],
 }
 
-/// A request that was carried out.
+/// The stored outcome of a completed request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Answered {
-    /// As in [`Once`].
+    /// The hash of the whole request, as in [`IdempotentRequest`].
     #[cbor(n(0), with = "minicbor::bytes")]
     pub(crate) request: [u8; 32],
     /// The original outcome.

@@ -7,17 +7,18 @@ use crate::names::{NameError, shorten};
 use crate::state::State;
 use revoq_rows::ReadError;
 
-/// A command that was carried out.
+/// The outcome of a successful command.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Outcome {
-    /// Wait for its fence to know the change effective everywhere.
+    /// The command's revision. The change is effective on every broker node once this revision's fence
+    /// completes.
     #[n(0)]
     pub revision: Revision,
-    /// The number of changed rows. A transition counts certificates: those whose own state changed; for a
-    /// device, those whose effective state changed; for a tenant or authority, those below it.
+    /// The number of changed rows. A transition counts credentials: for a device, those whose effective state
+    /// changed; for a tenant or authority, those below it; otherwise, those whose own state changed.
     #[n(1)]
     pub changed: u64,
-    /// Matched, and in the wanted state already or beyond it.
+    /// The number of matched objects that were already in the requested state or a more severe one.
     #[n(2)]
     pub unchanged: u64,
     /// The node that was added.
@@ -26,7 +27,7 @@ pub struct Outcome {
     /// The certificate that was added.
     #[n(4)]
     pub certificate: Option<CertificateId>,
-    /// When it was carried out; a certificate that was added was issued then.
+    /// The command's time, which is also the time of issue of an added certificate.
     #[n(5)]
     pub time: Millis,
     /// The token that was added.
@@ -34,28 +35,31 @@ pub struct Outcome {
     pub token: Option<TokenId>,
 }
 
-/// A command that was refused. It changed nothing and left an audit entry.
+/// The reason why a command was refused. A refused command writes only an audit entry.
+///
+/// The `Display` text, including every field that `apply` fills in, is frozen: it enters the hash-chained
+/// audit log, which must be identical on replicas of different releases.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Encode, Decode)]
 pub enum Refusal {
-    /// Something that was named is not there.
+    /// A named object does not exist.
     #[error("there is no {what} `{value}`")]
     #[n(0)]
     NotFound {
-        /// Its kind.
+        /// The kind of object.
         #[n(0)]
         what: String,
-        /// Its name.
+        /// The object's name.
         #[n(1)]
         value: String,
     },
-    /// Something to be created is there already.
+    /// The object to be created already exists.
     #[error("{what} `{value}` exists already; {remedy}")]
     #[n(1)]
     Exists {
-        /// Its kind.
+        /// The kind of object.
         #[n(0)]
         what: String,
-        /// Its name.
+        /// The object's name.
         #[n(1)]
         value: String,
         /// The suggested remedy.
@@ -69,7 +73,7 @@ pub enum Refusal {
         /// The target of the transition.
         #[n(0)]
         subject: String,
-        /// Its state.
+        /// The target's current state.
         #[n(1)]
         from: State,
         /// The requested state.
@@ -83,7 +87,7 @@ pub enum Refusal {
         /// The limit's name; see [`limits`](crate::limits).
         #[n(0)]
         name: String,
-        /// Its value.
+        /// The limit's value.
         #[n(1)]
         limit: u64,
         /// The suggested remedy.
@@ -97,14 +101,14 @@ pub enum Refusal {
         /// The field.
         #[n(0)]
         field: String,
-        /// The value, cut after 64 characters.
+        /// The value, truncated to 64 characters.
         #[n(1)]
         value: String,
         /// The rule for valid values.
         #[n(2)]
         remedy: String,
     },
-    /// A join token that is unknown, expired, used up, or of another kind.
+    /// The join token is unknown, expired, used up, or for another kind of node.
     #[error("the join token {problem}; make a new one with `revoqctl cluster join`")]
     #[n(5)]
     TokenInvalid {
@@ -112,7 +116,7 @@ pub enum Refusal {
         #[n(0)]
         problem: String,
     },
-    /// The values are good, but the state of something else forbids it.
+    /// The values are valid, but the state of another object prevents the command.
     #[error("{subject} {problem}; {remedy}")]
     #[n(6)]
     Precondition {
@@ -129,7 +133,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// The outcome in the audit log.
+    /// The error code, which is the outcome of the audit entry.
     pub fn code(&self) -> &'static str {
         match self {
             Refusal::NotFound { .. } => "not_found",
@@ -188,7 +192,7 @@ impl From<NameError> for Refusal {
 /// Why a query failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store is at fault.
+    /// Reading the store failed.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The request was rejected.

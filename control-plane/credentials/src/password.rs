@@ -20,18 +20,18 @@ use crate::state::Status;
 /// is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Verifier {
-    /// For SCRAM-SHA-256, and for CONNECT.
+    /// Verifies SCRAM-SHA-256 exchanges and passwords in CONNECT.
     Scram(ScramVerifier),
-    /// As mosquitto's password file has it: for CONNECT alone.
+    /// A hash from a mosquitto password file. It verifies only passwords in CONNECT.
     Mosquitto(MosquittoHash),
 }
 
 impl Verifier {
-    /// For SCRAM, from its parts: a salt of [`SALT_BYTES_MIN`] to [`SALT_BYTES_MAX`] bytes,
+    /// Creates a SCRAM verifier with a salt of [`SALT_BYTES_MIN`] to [`SALT_BYTES_MAX`] bytes and
     /// [`ITERATIONS_MIN`] to [`ITERATIONS_MAX`] iterations.
     ///
     /// # Errors
-    /// Names the part that is out of its range.
+    /// The salt length or the iteration count is out of range.
     pub fn new(
         salt: Vec<u8>,
         iterations: u32,
@@ -69,7 +69,7 @@ impl fmt::Debug for Verifier {
     }
 }
 
-/// As in the audit log.
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -79,7 +79,7 @@ impl fmt::Display for Verifier {
     }
 }
 
-/// The two kinds differ in what comes first: a salt, or the number of an algorithm.
+/// The first element distinguishes the variants: a salt for SCRAM, an algorithm number for mosquitto.
 impl<C> Encode<C> for Verifier {
     fn encode<W: encode::Write>(
         &self,
@@ -149,7 +149,7 @@ pub enum MosquittoAlgorithm {
 }
 
 impl MosquittoAlgorithm {
-    /// The number in mosquitto's file, in rows and on the wire.
+    /// The numeric code used in mosquitto's password file, in rows and on the wire.
     pub fn code(self) -> u8 {
         match self {
             MosquittoAlgorithm::Sha512 => 6,
@@ -157,16 +157,16 @@ impl MosquittoAlgorithm {
         }
     }
 
-    /// The algorithm of a number.
+    /// The algorithm with this numeric code.
     pub fn from_code(code: u8) -> Option<MosquittoAlgorithm> {
         let all = [MosquittoAlgorithm::Sha512, MosquittoAlgorithm::Pbkdf2Sha512];
         all.into_iter().find(|algorithm| algorithm.code() == code)
     }
 }
 
-numbered!(MosquittoAlgorithm, "algorithm of mosquitto");
+numbered!(MosquittoAlgorithm, "mosquitto hash algorithm");
 
-/// A password as mosquitto's password file has it.
+/// A password hash from a mosquitto password file.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct MosquittoHash {
     #[n(0)]
@@ -184,7 +184,7 @@ impl MosquittoHash {
     /// iterations.
     ///
     /// # Errors
-    /// Names the part that is out of its range.
+    /// The salt length or the iteration count is out of range.
     pub fn new(
         algorithm: MosquittoAlgorithm,
         iterations: u32,
@@ -236,7 +236,7 @@ impl fmt::Debug for ScramVerifier {
 /// Validates an iteration count.
 ///
 /// # Errors
-/// Outside of [`ITERATIONS_MIN`] to [`ITERATIONS_MAX`].
+/// The count is not between [`ITERATIONS_MIN`] and [`ITERATIONS_MAX`].
 pub fn check_iterations(iterations: u32) -> Result<(), NameError> {
     if (ITERATIONS_MIN..=ITERATIONS_MAX).contains(&iterations) {
         return Ok(());
@@ -244,8 +244,8 @@ pub fn check_iterations(iterations: u32) -> Result<(), NameError> {
     Err(NameError::new("iterations", &iterations.to_string(), "a number from 4096 to 1000000"))
 }
 
-/// A password of a device. One username has one password; setting it again makes another credential, and ends
-/// this one.
+/// A device's password. A username has one password at a time; setting it again replaces this credential with
+/// a new one.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Password {
     /// The tenant.
@@ -257,28 +257,28 @@ pub struct Password {
     /// The owning device.
     #[n(2)]
     pub device: DeviceName,
-    /// Names it among the credentials; see [`Password::fingerprint_of`].
+    /// Identifies the credential; see [`Password::fingerprint_of`].
     #[n(3)]
     pub fingerprint: Fingerprint,
     /// The verifier.
     #[n(4)]
     pub verifier: Verifier,
-    /// The only client identifier that may use it.
+    /// If set, the only client identifier that may use the password.
     #[n(5)]
     pub client_id: Option<String>,
-    /// Its own state.
+    /// The password's own status, regardless of its device's.
     #[n(6)]
     pub status: Status,
-    /// When it was set.
+    /// When the password was set.
     #[n(7)]
     pub set: Millis,
-    /// When it first authenticated.
+    /// When the credential was first used to authenticate.
     #[n(8)]
     pub first_used: Option<Millis>,
-    /// When it last authenticated; coarse, batched by the brokers.
+    /// When the credential was last used. Approximate, because broker nodes report usage in batches.
     #[n(9)]
     pub last_used: Option<Millis>,
-    /// The revision of its last change of state.
+    /// The revision of the last state change.
     #[n(10)]
     pub revision: Revision,
 }
@@ -297,7 +297,7 @@ impl Password {
     }
 }
 
-/// No name holds a zero byte.
+/// Hashes a tenant and username, separated by zero bytes, which no name can contain.
 fn named(domain: &[u8], tenant: &TenantName, username: &Username, rest: &[u8]) -> Fingerprint {
     let parts = [domain, tenant.as_str().as_bytes(), &[0], username.as_str().as_bytes(), &[0], rest];
     Fingerprint(parts.iter().fold(Sha256::new(), Digest::chain_update).finalize().into())

@@ -11,11 +11,11 @@ use crate::names::{AuthorityName, DeviceName, TenantName};
 pub struct Principal {
     /// The tenant.
     pub tenant: TenantName,
-    /// Absent for an anonymous client.
+    /// The device; `None` for an anonymous client.
     pub device: Option<DeviceName>,
     /// How the client authenticated in the transport handshake.
     pub credential: Credential,
-    /// The password or token that it has, besides a certificate or instead of one.
+    /// The password or token that the client sent, in addition to a certificate or instead of one.
     pub secret: Option<Secret>,
 }
 
@@ -28,7 +28,7 @@ impl Principal {
         }
     }
 
-    /// The fingerprints of the credentials that it authenticated with.
+    /// The fingerprints of the credentials that the client presented.
     pub fn shown(&self) -> impl Iterator<Item = Fingerprint> + use<> {
         self.certificate().into_iter().chain(self.secret.map(|secret| secret.fingerprint))
     }
@@ -46,7 +46,7 @@ impl Principal {
         self.shown().chain(self.twin())
     }
 
-    /// When the first of its credentials expires.
+    /// The earliest expiry time of the principal's credentials.
     pub fn not_after(&self) -> Option<Millis> {
         let of_certificate = match &self.credential {
             Credential::Certificate { not_after, .. } => Some(*not_after),
@@ -64,11 +64,11 @@ pub struct Secret {
     pub kind: SecretKind,
     /// The credential's fingerprint.
     pub fingerprint: Fingerprint,
-    /// Valid until, inclusive; `None`: it does not expire.
+    /// The expiry time, inclusive; `None` if the credential never expires.
     pub not_after: Option<Millis>,
 }
 
-/// The kind of a [`Secret`].
+/// The kind of a [`SecretCredential`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SecretKind {
     /// A password.
@@ -86,16 +86,17 @@ pub enum Credential {
     Certificate {
         /// The credential's fingerprint.
         fingerprint: Fingerprint,
-        /// The fingerprint of its [twin](crate::x509::twin), if it was verified through a chain. The twin may
-        /// be the certificate that was issued and denied.
+        /// The fingerprint of the certificate's [twin](crate::x509::twin), if it was verified through a
+        /// chain. The twin may be the certificate that was originally issued and then denied.
         twin: Option<Fingerprint>,
-        /// The nearest authority above it when the client authenticated, if there was one.
+        /// The nearest authority on the certificate's path when the client authenticated, if any.
         authority: Option<AuthorityName>,
-        /// The rest of its authority path. `None` if it was issued here: `authority` is then the whole path.
+        /// The rest of the authority path. `None` if this cluster issued the certificate, in which case
+        /// `authority` is the whole path.
         chain: Option<Arc<Chain>>,
-        /// Valid from.
+        /// The start of the validity period.
         not_before: Millis,
-        /// Valid until, inclusive.
+        /// The end of the validity period, inclusive.
         not_after: Millis,
     },
 }

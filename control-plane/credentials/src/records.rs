@@ -1,4 +1,4 @@
-//! The stored rows. Fields are numbered, so that later ones can be added; a number is never used twice.
+//! The stored rows. Fields are numbered so that new ones can be added. A number is never reused.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::ids::{CertificateId, Fingerprint, Millis, NodeId, Revision, Serial};
 use crate::names::{AdministratorName, AuthorityName, DeviceName, Labels, NodeName, TenantName};
 use crate::state::Status;
 
-/// The cluster itself; one row.
+/// The cluster's identity, stored in a single row.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Cluster {
     /// The cluster name.
@@ -19,7 +19,7 @@ pub struct Cluster {
     /// The certificate of the cluster authority, DER.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub authority_der: Vec<u8>,
-    /// Its private key, sealed by the key-encryption key of the replicas.
+    /// The cluster authority's private key, sealed with the replicas' key-encryption key.
     #[cbor(n(2), with = "minicbor::bytes")]
     pub sealed_authority_key: Vec<u8>,
 }
@@ -30,16 +30,16 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// An isolated namespace.
+/// An isolated namespace of devices, authorities, policies and topics.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Tenant {
-    /// Its name.
+    /// The tenant name.
     #[n(0)]
     pub name: TenantName,
-    /// A denied tenant denies everything below it.
+    /// The status. Denying a tenant denies all its credentials.
     #[n(1)]
     pub status: Status,
-    /// When it was created.
+    /// The creation time.
     #[n(2)]
     pub created: Millis,
 }
@@ -50,16 +50,16 @@ pub struct Device {
     /// The tenant.
     #[n(0)]
     pub tenant: TenantName,
-    /// Its name.
+    /// The device name.
     #[n(1)]
     pub name: DeviceName,
     /// The labels, which selectors match.
     #[n(2)]
     pub labels: Labels,
-    /// A denied device denies its certificates.
+    /// The status. Denying a device denies all its credentials.
     #[n(3)]
     pub status: Status,
-    /// When it was created.
+    /// The creation time.
     #[n(4)]
     pub created: Millis,
     /// The number of certificates, including revoked but not deleted ones.
@@ -70,42 +70,42 @@ pub struct Device {
     pub made_by: Option<AuthorityName>,
 }
 
-/// A certificate authority that we issue with or trust.
+/// A certificate authority that issues certificates in this cluster, or a trusted external one.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Authority {
     /// The tenant.
     #[n(0)]
     pub tenant: TenantName,
-    /// Its name.
+    /// The authority name.
     #[n(1)]
     pub name: AuthorityName,
-    /// A denied authority denies what it issued.
+    /// The status. Denying an authority denies the certificates below it.
     #[n(2)]
     pub status: Status,
-    /// Its certificate.
+    /// The authority's certificate, in DER.
     #[cbor(n(3), with = "minicbor::bytes")]
     pub der: Vec<u8>,
     /// SHA-256 of the DER.
     #[n(4)]
     pub fingerprint: Fingerprint,
-    /// Valid from.
+    /// The start of the validity period.
     #[n(5)]
     pub not_before: Millis,
-    /// Valid until, inclusive.
+    /// The end of the validity period, inclusive.
     #[n(6)]
     pub not_after: Millis,
-    /// When it was created or first trusted.
+    /// When the authority was created or first trusted.
     #[n(7)]
     pub created: Millis,
-    /// Its private key, sealed; absent for a trusted external authority, and once it is deleted.
+    /// The sealed private key. `None` for an external or deleted authority.
     #[cbor(n(8), with = "crate::codec::optional_bytes", has_nil)]
     pub sealed_key: Option<Vec<u8>>,
     /// An external authority's rule for unregistered certificates. `None` rejects them.
     #[n(9)]
     pub first_use: Option<FirstUse>,
-    /// The revision that added it or last changed its state, if
+    /// The revision that added the authority or last changed its state, if
     /// [`Feature::DurableRevocation`](crate::Feature) was in use then. A deleted authority denies only the
-    /// certificates that were registered before.
+    /// certificates that were registered before this revision.
     #[n(10)]
     pub changed: Option<Revision>,
 }
@@ -143,7 +143,7 @@ pub struct Certificate {
     /// The serial number.
     #[n(5)]
     pub serial: Serial,
-    /// The issuer, DER of the Name.
+    /// The issuer name, in DER.
     #[cbor(n(6), with = "minicbor::bytes")]
     pub issuer: Vec<u8>,
     /// The issuer as an RFC 4514 string.
@@ -152,29 +152,29 @@ pub struct Certificate {
     /// The subject as an RFC 4514 string.
     #[n(8)]
     pub subject_text: String,
-    /// Valid from.
+    /// The start of the validity period.
     #[n(9)]
     pub not_before: Millis,
-    /// Valid until, inclusive.
+    /// The end of the validity period, inclusive.
     #[n(10)]
     pub not_after: Millis,
-    /// Its own state; see [`query::effective`](crate::query::effective) for what brokers see.
+    /// The certificate's own status. Broker nodes see the [effective state](crate::query::effective_state).
     #[n(11)]
     pub status: Status,
-    /// When we issued or registered it.
+    /// When the certificate was issued or registered.
     #[n(12)]
     pub issued: Millis,
-    /// When it first authenticated.
+    /// When the credential was first used to authenticate.
     #[n(13)]
     pub first_used: Option<Millis>,
-    /// When it last authenticated; coarse, batched by the brokers.
+    /// When the credential was last used. Approximate, because broker nodes report usage in batches.
     #[n(14)]
     pub last_used: Option<Millis>,
-    /// The revision of its last change of state.
+    /// The revision of the last state change.
     #[n(15)]
     pub revision: Revision,
-    /// The certificate. In a row of its own, so that a change of state does not rewrite it; queries that
-    /// answer with certificates fill it in.
+    /// The DER certificate. It is stored in a separate row, so that a state change does not rewrite it.
+    /// Queries that return certificates fill it in.
     #[cbor(skip)]
     pub der: Vec<u8>,
 }
@@ -183,25 +183,27 @@ pub struct Certificate {
 /// release have none until they are linked.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Registration {
-    /// The certificates that were given with it and are on a path above it, nearest first.
+    /// The intermediates that were registered with the certificate and are on its path, nearest first.
     #[n(0)]
     pub companions: Vec<Companion>,
-    /// The authorities that it is linked to. The one in its row is among them only if it was trusted later.
+    /// The authorities that the certificate is linked to. [`Certificate::authority`] is included only if it
+    /// was trusted after the registration.
     #[n(1)]
     pub authorities: Vec<AuthorityName>,
-    /// It was registered suspended at this revision, by the rule of its authority. Once its state has
-    /// changed, that is history: see [`query::awaits_approval`](crate::query::awaits_approval).
+    /// The revision at which a first-use rule registered the certificate as suspended. It has no effect once
+    /// the state changes; see [`query::awaits_approval`](crate::query::awaits_approval).
     #[n(2)]
     pub suspended_at: Option<Revision>,
-    /// The revision that registered it, if [`Feature::DurableRevocation`](crate::Feature) was in use then.
+    /// The revision that registered the certificate, if [`Feature::DurableRevocation`](crate::Feature) was in
+    /// use then.
     #[n(3)]
     pub registered_at: Option<Revision>,
 }
 
-/// An intermediate certificate that came with a leaf.
+/// An intermediate certificate that was registered with a leaf.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Companion {
-    /// Its issuer, DER of the Name.
+    /// The issuer name, in DER.
     #[cbor(n(0), with = "minicbor::bytes")]
     pub issuer: Vec<u8>,
     /// The certificate.
@@ -212,14 +214,14 @@ pub struct Companion {
 /// The kind of node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NodeKind {
-    /// A process of the control plane.
+    /// A control plane replica.
     Replica,
     /// A broker node.
     Broker,
 }
 
 impl NodeKind {
-    /// The number in rows and on the wire.
+    /// The numeric code used in rows and on the wire.
     pub fn code(self) -> u8 {
         match self {
             NodeKind::Replica => 1,
@@ -227,12 +229,13 @@ impl NodeKind {
         }
     }
 
-    /// The kind of a number.
+    /// The kind with this numeric code.
     pub fn from_code(code: u8) -> Option<NodeKind> {
         [NodeKind::Replica, NodeKind::Broker].into_iter().find(|kind| kind.code() == code)
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for NodeKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -247,7 +250,7 @@ numbered!(NodeKind, "node kind");
 /// A replica or a broker node that has joined.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Node {
-    /// Never used twice.
+    /// The node id, which is never reused.
     #[n(0)]
     pub id: NodeId,
     /// The node name. Broker nodes may share a name: each start without a certificate creates a new node.
@@ -256,27 +259,29 @@ pub struct Node {
     /// The kind of node.
     #[n(2)]
     pub kind: NodeKind,
-    /// The `host:port` for nodes of the same kind. A broker node has none until it announces one.
+    /// The `host:port` at which nodes of the same kind reach this one. A broker node has none until it
+    /// announces one.
     #[n(3)]
     pub address: Option<String>,
     /// The fingerprint of the node's certificate, issued by the cluster authority.
     #[n(4)]
     pub fingerprint: Fingerprint,
-    /// When it joined.
+    /// When the node joined.
     #[n(5)]
     pub joined: Millis,
-    /// The revision at which it joined: a broker node has no older view. Absent where that was not noted.
+    /// The revision at which the node joined. A broker node never has an older view. `None` if it was not
+    /// recorded.
     #[n(6)]
     pub revision: Option<Revision>,
 }
 
-/// A replica that the cluster is to have.
+/// A replica in the desired membership.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Seat {
     /// The node name.
     #[n(0)]
     pub name: NodeName,
-    /// `host:port` at which the others reach it.
+    /// The `host:port` at which other replicas reach this one.
     #[n(1)]
     pub address: String,
 }
@@ -299,16 +304,16 @@ pub struct Drained {
 /// An administrator's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Everything.
+    /// Has full access.
     Administrator,
-    /// Everything about credentials and sessions; not nodes, administrators, authorities, tenants, settings.
+    /// Manages credentials and sessions, but not nodes, administrators, authorities, tenants or settings.
     Operator,
-    /// Reads only.
+    /// Has read-only access.
     Auditor,
 }
 
 impl Role {
-    /// The number in rows and on the wire.
+    /// The numeric code used in rows and on the wire.
     pub fn code(self) -> u8 {
         match self {
             Role::Administrator => 1,
@@ -317,12 +322,13 @@ impl Role {
         }
     }
 
-    /// The role of a number.
+    /// The role with this numeric code.
     pub fn from_code(code: u8) -> Option<Role> {
         [Role::Administrator, Role::Operator, Role::Auditor].into_iter().find(|role| role.code() == code)
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Role {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -338,7 +344,7 @@ numbered!(Role, "role");
 /// An identity that may call the API.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Administrator {
-    /// Its name.
+    /// The administrator name.
     #[n(0)]
     pub name: AdministratorName,
     /// An administrator's role.
@@ -350,7 +356,7 @@ pub struct Administrator {
     /// When the credential expires.
     #[n(3)]
     pub not_after: Millis,
-    /// The only tenant that it may see and change; `None`: the whole cluster.
+    /// The only tenant that the administrator can access; `None` for the whole cluster.
     #[n(4)]
     pub tenant: Option<TenantName>,
     /// The kind of credential. `None` means a certificate.
@@ -366,7 +372,7 @@ pub enum Shown {
     Token,
 }
 
-/// The label that precedes an administrator's fingerprint in the audit log.
+/// The label that precedes an administrator's fingerprint in the audit log. The text is frozen.
 pub(crate) fn shown_in_log(shows: Option<Shown>) -> &'static str {
     match shows {
         None => "fingerprint",
@@ -375,7 +381,7 @@ pub(crate) fn shown_in_log(shows: Option<Shown>) -> &'static str {
 }
 
 impl Administrator {
-    /// Its name, with the tenant that it is bound to.
+    /// The name, prefixed with `tenant/` if the administrator is bound to a tenant.
     pub fn full_name(&self) -> String {
         match &self.tenant {
             Some(tenant) => format!("{tenant}/{}", self.name),
@@ -384,7 +390,7 @@ impl Administrator {
     }
 }
 
-/// Lets nodes join. The secret itself is shown once and stored nowhere.
+/// A token that authorizes nodes to join. The secret is displayed once and never stored.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct JoinToken {
     /// SHA-256 of the secret.
@@ -413,7 +419,7 @@ impl fmt::Debug for SealedTicketKeys {
     }
 }
 
-/// One line of the audit log; see [`audit`](crate::audit) for the hash.
+/// An audit log entry; see [`audit`](crate::audit) for the hash.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AuditEntry {
     /// The entry number. Numbers start at 1 and have no gaps.
@@ -434,26 +440,26 @@ pub struct AuditEntry {
     /// The subject of the action.
     #[n(5)]
     pub subject: String,
-    /// The state or value before; empty where there is none, or more than one.
+    /// The previous state or value. Empty if there is none, or more than one.
     #[n(6)]
     pub before: String,
-    /// The state or value after.
+    /// The new state or value.
     #[n(7)]
     pub after: String,
-    /// Comment, counts, the text of a refusal.
+    /// Details such as a comment, counts or the message of a refusal.
     #[n(8)]
     pub detail: String,
     /// `ok`, or the code of the refusal.
     #[n(9)]
     pub outcome: String,
-    /// The hash of the entry before; zeros for the first.
+    /// The hash of the previous entry; zeros for the first entry.
     #[cbor(n(10), with = "minicbor::bytes")]
     pub previous_hash: [u8; 32],
-    /// SHA-256 over the hash before and the other fields.
+    /// The SHA-256 of `previous_hash` and the fields above.
     #[cbor(n(11), with = "minicbor::bytes")]
     pub hash: [u8; 32],
     /// The encoded operation that repeats the entry in a restored cluster; see [`replay`](crate::replay). It
-    /// is not part of the hash, so that released programs can verify the entry.
+    /// is not part of the hash, so that earlier releases can verify the entry.
     #[cbor(n(12), with = "crate::codec::optional_bytes", has_nil)]
     pub record: Option<Vec<u8>>,
 }

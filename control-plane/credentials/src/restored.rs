@@ -6,16 +6,17 @@ use crate::ids::{CertificateId, Fingerprint, Millis, Revision, Serial};
 use crate::names::{AuthorityName, DeviceName, TenantName};
 use crate::query::AuditHead;
 
-/// Devices are rejected while this row exists, because some may have been denied after the backup.
+/// The state of an unfinished restore. Devices are rejected while this row exists, because some may have been
+/// denied after the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Restored {
     /// The revision of the backup.
     #[n(0)]
     pub revision: Revision,
-    /// When it was made.
+    /// When the backup was made.
     #[n(1)]
     pub time: Millis,
-    /// The last entry of the lost cluster's audit log that is in force here.
+    /// The last entry of the lost cluster's audit log that has been applied to this cluster.
     #[n(2)]
     pub replayed: AuditHead,
     /// `None` until the replay begins.
@@ -23,13 +24,13 @@ pub struct Restored {
     pub progress: Option<ReplayProgress>,
 }
 
-/// The history of a replay, which later requests need in order to tell whether it is safe to finish.
+/// The progress of a replay. Later requests use it to decide whether the replay can safely finish.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplayProgress {
-    /// The highest entry that was submitted. It is above [`Restored::replayed`] after a failure.
+    /// The highest entry that was submitted. It is above [`RestoreState::replayed`] after a failure.
     #[n(0)]
     pub submitted: u64,
-    /// The number of items that were left to the administrator.
+    /// The number of items that the administrator must handle manually.
     #[n(1)]
     pub unfinished: u64,
 }
@@ -54,7 +55,7 @@ pub struct RecalledCertificate {
     pub not_after: Millis,
     #[n(7)]
     pub issued: Millis,
-    /// Whether it awaits approval.
+    /// Whether the certificate awaits approval.
     #[n(8)]
     pub is_suspended: bool,
 }

@@ -8,22 +8,24 @@ use crate::ids::{CertificateId, Fingerprint, Millis, Serial, TokenId, to_hex};
 use crate::limits::count;
 use crate::names::{AuthorityName, DeviceName, LabelKey, LabelValue, TenantName, Username};
 
-/// Credentials that one command may name. Their event must fit into one message of 4 MiB on the watch stream,
-/// at about 60 bytes each. Tenants and authorities are not expanded and have no such limit.
+/// The maximum number of credentials that one command can select. At about 60 bytes each, their event must
+/// fit into one 4 MiB message on the watch stream. Tenants and authorities are not expanded into credentials,
+/// so the limit does not apply to them.
 pub const SELECTOR_MATCH_MAX: usize = count!(50_000, model: 3);
 
-/// How an issuer is named.
+/// An issuer name in a selector.
 #[derive(Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Issuer {
-    /// As an RFC 4514 string. Case, spaces around `,` and `=`, and the direction of the RDNs do not matter,
-    /// so that what openssl prints can be pasted.
+    /// An RFC 4514 string. Case, spaces around `,` and `=`, and the direction of the RDNs are ignored, so
+    /// that OpenSSL's output can be pasted.
     #[n(0)]
     Text(#[n(0)] String),
-    /// The DER of the Name.
+    /// The DER-encoded name.
     #[n(1)]
     Der(#[cbor(n(0), with = "minicbor::bytes")] Vec<u8>),
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Issuer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -41,10 +43,10 @@ impl fmt::Debug for Issuer {
 
 /// The targets of a transition.
 ///
-/// `Tenant` and `Authority` change the state of that row, in one event, whatever is below it. `Device`
-/// changes the state of the device, and its credentials with it: their own states stay, unless it is deleted.
-/// All others name credentials and change each one's own state; `Label` names the credentials of the devices
-/// that carry the label, and leaves the devices themselves alone.
+/// `Tenant` and `Authority` change the state of one row in one event, however many credentials are below it.
+/// `Device` changes the device's state, which denies its credentials without changing their own states; only
+/// deleting the device deletes them. All other selectors change the state of each matching credential.
+/// `Label` matches the credentials of the devices with the label, and does not change the devices.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Selector {
     /// One certificate.
@@ -53,14 +55,14 @@ pub enum Selector {
     /// One certificate.
     #[n(1)]
     Fingerprint(#[n(0)] Fingerprint),
-    /// The certificates of this issuer and serial number: one, unless leaves were registered that are at odds
-    /// with RFC 5280.
+    /// The certificates with this issuer and serial number. There are several only if registered leaves
+    /// violate RFC 5280.
     #[n(2)]
     Serial {
         /// The issuer.
         #[n(0)]
         issuer: Issuer,
-        /// Its number.
+        /// The serial number.
         #[n(1)]
         serial: Serial,
     },
@@ -70,7 +72,7 @@ pub enum Selector {
         /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// Its name.
+        /// The device name.
         #[n(1)]
         name: DeviceName,
     },
@@ -83,7 +85,7 @@ pub enum Selector {
         /// The label's key.
         #[n(1)]
         key: LabelKey,
-        /// The label's value, exactly.
+        /// The label's value, which must match exactly.
         #[n(2)]
         value: LabelValue,
     },
@@ -96,11 +98,11 @@ pub enum Selector {
         /// The tenant.
         #[n(0)]
         tenant: TenantName,
-        /// Its name.
+        /// The authority name.
         #[n(1)]
         name: AuthorityName,
     },
-    /// The certificates that were issued or registered before a time, whatever their notBefore says.
+    /// The certificates that were issued or registered before a time, regardless of their notBefore.
     #[n(7)]
     IssuedBefore {
         /// The tenant.
@@ -109,7 +111,7 @@ pub enum Selector {
         /// The issuing authority. `None` selects all authorities of the tenant, and registered leaves.
         #[n(1)]
         authority: Option<AuthorityName>,
-        /// Exclusive.
+        /// The cutoff time, exclusive.
         #[n(2)]
         time: Millis,
     },
@@ -129,7 +131,7 @@ pub enum Selector {
 }
 
 impl Selector {
-    /// The tenant that it names. Ids, fingerprints and serial numbers name none.
+    /// The tenant that the selector names. Ids, fingerprints and serial numbers name none.
     pub fn tenant(&self) -> Option<&TenantName> {
         match self {
             Selector::Tenant(tenant)
@@ -143,6 +145,7 @@ impl Selector {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -9,7 +9,7 @@ use crate::ids::{Fingerprint, Millis};
 
 /// The idle timeout of a console session, in milliseconds.
 pub const IDLE_MS: u64 = 30 * 60_000;
-/// Its last use is not noted again within this time, milliseconds.
+/// The minimum interval between updates of a session's last use, in milliseconds.
 pub const USE_RESOLUTION_MS: u64 = 60_000;
 
 /// A console session, or a sign-in link that has not been opened.
@@ -21,10 +21,10 @@ pub struct SignIn {
     /// The fingerprint of the administrator's certificate. The session ends with that certificate.
     #[n(1)]
     pub certificate: Fingerprint,
-    /// When it ends at the latest.
+    /// When the link or session expires, regardless of activity.
     #[n(2)]
     pub not_after: Millis,
-    /// When it was last used; `None`: nobody has opened the link yet.
+    /// When the session was last used; `None` if the link has not been opened.
     #[n(3)]
     pub used: Option<Millis>,
 }
@@ -49,7 +49,7 @@ pub enum SignInStep {
         /// The fingerprint of the requesting administrator's certificate.
         #[n(1)]
         certificate: Fingerprint,
-        /// When the link ends.
+        /// When the link expires.
         #[n(2)]
         not_after: Millis,
     },

@@ -14,27 +14,28 @@ use minicbor::{Decode, Decoder, Encode, Encoder, decode, encode};
 
 use crate::codec::numbered;
 
-/// A state. Ordered from good to bad, so that the worse of two is their maximum once both are denied.
+/// The lifecycle state of a credential, device, authority or tenant. States are ordered by severity, so the
+/// more severe of two denied states is their maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// Registered, never used. Authenticates; the first success makes it active.
+    /// Registered but never used. The first successful authentication makes it active.
     Inactive,
     /// In use.
     Active,
-    /// Refused until it is reactivated.
+    /// Rejected until it is reactivated.
     Suspended,
-    /// Refused for ever.
+    /// Rejected permanently.
     Revoked,
     /// Removed.
     Deleted,
 }
 
 impl State {
-    /// All, from good to bad.
+    /// All states, from least to most severe.
     pub const ALL: [State; 5] =
         [State::Inactive, State::Active, State::Suspended, State::Revoked, State::Deleted];
 
-    /// The number in rows and on the wire.
+    /// The numeric code used in rows and on the wire.
     pub fn code(self) -> u8 {
         match self {
             State::Inactive => 1,
@@ -45,7 +46,7 @@ impl State {
         }
     }
 
-    /// The state of a number.
+    /// The state with this numeric code.
     pub fn from_code(code: u8) -> Option<State> {
         State::ALL.into_iter().find(|state| state.code() == code)
     }
@@ -66,6 +67,7 @@ impl State {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -97,7 +99,7 @@ pub enum RevocationReason {
 }
 
 impl RevocationReason {
-    /// All.
+    /// All reasons.
     pub const ALL: [RevocationReason; 9] = [
         RevocationReason::Unspecified,
         RevocationReason::KeyCompromise,
@@ -110,19 +112,20 @@ impl RevocationReason {
         RevocationReason::AaCompromise,
     ];
 
-    /// The number of `CRLReason`.
+    /// The `CRLReason` code.
     pub fn code(self) -> u8 {
         self as u8
     }
 
-    /// The reason of a number.
+    /// The reason with this numeric code.
     pub fn from_code(code: u8) -> Option<RevocationReason> {
         RevocationReason::ALL.into_iter().find(|reason| reason.code() == code)
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for RevocationReason {
-    /// As RFC 5280 spells it: `keyCompromise`.
+    /// Uses the RFC 5280 spelling, such as `keyCompromise`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             RevocationReason::Unspecified => "unspecified",
@@ -143,16 +146,16 @@ numbered!(RevocationReason, "revocation reason");
 /// A state change requested by an administrator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Encode, Decode)]
 pub enum Transition {
-    /// Refuse until reactivated.
+    /// Rejects until reactivated.
     #[n(0)]
     Suspend,
-    /// Undo a suspension.
+    /// Undoes a suspension.
     #[n(1)]
     Reactivate,
-    /// Refuse for ever.
+    /// Rejects permanently.
     #[n(2)]
     Revoke(#[n(0)] RevocationReason),
-    /// Remove.
+    /// Removes the object.
     #[n(3)]
     Delete,
 }
@@ -172,15 +175,15 @@ impl fmt::Display for Transition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{from} cannot become {to}")]
 pub struct IllegalTransition {
-    /// The state that it has.
+    /// The current state.
     pub from: State,
     /// The requested state; active for a reactivation.
     pub to: State,
 }
 
-/// A state and what belongs to it. Only legal combinations exist: `before_suspension` is there exactly when
-/// the state is suspended, and is inactive or active; a `reason` is there when it is revoked, and stays when
-/// something revoked is deleted.
+/// A state with its associated data. Only valid combinations exist. `before_suspension` is set exactly if the
+/// state is suspended, and is either inactive or active. `reason` is set on revocation and kept after
+/// deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Status {
@@ -188,18 +191,18 @@ pub struct Status {
     pub state: State,
     /// The state that a reactivation restores.
     pub before_suspension: Option<State>,
-    /// Why it was revoked.
+    /// The revocation reason.
     pub reason: Option<RevocationReason>,
 }
 
 impl Status {
-    /// A certificate that was never used.
+    /// The status of a credential that was never used.
     pub const INACTIVE: Status = Status { state: State::Inactive, before_suspension: None, reason: None };
 
-    /// In use; where devices, authorities and tenants begin.
+    /// The status of a credential in use, and the initial status of devices, authorities and tenants.
     pub const ACTIVE: Status = Status { state: State::Active, before_suspension: None, reason: None };
 
-    /// A certificate that waits for approval before its first use.
+    /// The status of a certificate that awaits approval before its first use.
     pub const SUSPENDED_UNUSED: Status =
         Status { state: State::Suspended, before_suspension: Some(State::Inactive), reason: None };
 
@@ -245,8 +248,8 @@ impl Status {
         }
     }
 
-    /// The status of something revoked that is revoked again, for compromise. No other reason replaces the
-    /// first.
+    /// The status after an already revoked object is revoked again for key or CA compromise. No other reason
+    /// replaces the original one.
     #[must_use]
     pub fn escalate(self, transition: Transition) -> Option<Status> {
         use RevocationReason::{CaCompromise, KeyCompromise};
@@ -291,6 +294,6 @@ impl<'b, C> Decode<'b, C> for Status {
     fn decode(d: &mut Decoder<'b>, c: &mut C) -> Result<Self, decode::Error> {
         let parts = Parts::decode(d, c)?;
         Status::from_parts(parts.state, parts.before_suspension, parts.reason)
-            .ok_or_else(|| decode::Error::message("a status of parts that do not go together"))
+            .ok_or_else(|| decode::Error::message("the status has inconsistent fields"))
     }
 }

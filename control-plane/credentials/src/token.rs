@@ -18,7 +18,7 @@ pub struct TokenText(String);
 impl TokenText {
     /// The minimum length. Shorter tokens are too easy to guess.
     pub const LENGTH_MIN: usize = 6;
-    /// The most characters.
+    /// The maximum length.
     pub const LENGTH_MAX: usize = 128;
     const RULE: &str = "6 to 128 printable ASCII characters, none of them a space, /, + or #";
 
@@ -31,7 +31,7 @@ impl TokenText {
 impl FromStr for TokenText {
     type Err = NameError;
 
-    /// The error does not repeat what was given.
+    /// The error omits the input, which is secret.
     fn from_str(text: &str) -> Result<TokenText, NameError> {
         let is_taken = |byte: u8| byte.is_ascii_graphic() && !b"/+#".contains(&byte);
         let is_long_enough = (TokenText::LENGTH_MIN..=TokenText::LENGTH_MAX).contains(&text.len());
@@ -49,10 +49,10 @@ impl fmt::Debug for TokenText {
     }
 }
 
-/// A token of a device, without its text: that is stored nowhere.
+/// A device token. Its text is never stored.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Token {
-    /// Names it among the credentials: a hash of its text that the cluster's replicas alone can compute.
+    /// Identifies the credential: a hash of the token's text that only the cluster's replicas can compute.
     #[n(0)]
     pub fingerprint: Fingerprint,
     /// The tenant.
@@ -61,22 +61,22 @@ pub struct Token {
     /// The owning device.
     #[n(2)]
     pub device: DeviceName,
-    /// Valid until, inclusive; `None`: it does not expire.
+    /// The expiry time, inclusive; `None` if the token never expires.
     #[n(3)]
     pub not_after: Option<Millis>,
-    /// Its own state.
+    /// The token's own status, regardless of its device's.
     #[n(4)]
     pub status: Status,
-    /// When it was made or imported.
+    /// When the token was created or imported.
     #[n(5)]
     pub created: Millis,
-    /// When it first authenticated.
+    /// When the credential was first used to authenticate.
     #[n(6)]
     pub first_used: Option<Millis>,
-    /// When it last authenticated; coarse, batched by the brokers.
+    /// When the credential was last used. Approximate, because broker nodes report usage in batches.
     #[n(7)]
     pub last_used: Option<Millis>,
-    /// The revision of its last change of state.
+    /// The revision of the last state change.
     #[n(8)]
     pub revision: Revision,
 }

@@ -20,14 +20,15 @@ pub(crate) struct Transaction<'a> {
     pub(crate) entries: Vec<Draft>,
 }
 
-/// The operation's part of an audit entry. The command supplies the rest.
+/// The operation's part of an audit entry. The command supplies the rest. The wording of every field is
+/// frozen, because replicas of different releases must compute the same hash.
 #[derive(Debug, Default)]
 pub(crate) struct Draft {
     pub(crate) subject: String,
     pub(crate) before: String,
     pub(crate) after: String,
     pub(crate) detail: String,
-    /// Empty: `ok`.
+    /// The code of a refusal; empty means `ok`.
     pub(crate) outcome: String,
 }
 
@@ -47,12 +48,12 @@ impl<'a> Transaction<'a> {
         self.pending.put(key, revoq_rows::encode(value));
     }
 
-    /// A row as it is.
+    /// Writes a row without encoding it.
     pub(crate) fn put_bytes(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.pending.put(key, value);
     }
 
-    /// An entry of an index: all of it is in the key.
+    /// Writes an index entry, which has a key and no value.
     pub(crate) fn mark(&mut self, key: Vec<u8>) {
         self.pending.put(key, Vec::new());
     }
@@ -65,8 +66,8 @@ impl<'a> Transaction<'a> {
         Ok(self.get(key)?.is_some())
     }
 
-    /// Whether an earlier command put a feature in use. Rows that depend on a feature are written only then,
-    /// so that replicas of different releases stay equal.
+    /// Whether a feature is in use. Rows that depend on a feature are written only then, so that replicas of
+    /// different releases stay identical.
     pub(crate) fn uses(&self, feature: Feature) -> Result<bool, ReadError> {
         query::is_in_use(self, feature)
     }

@@ -1,9 +1,9 @@
 //! The view: a broker's read model of the credentials at a revision.
 //!
-//! A broker makes one [`from_snapshot`](View::from_snapshot), then feeds it each [`Event`] with
-//! [`apply`](View::apply), which names the principals whose verdict may have changed. Clones share their
-//! maps, so that a broker can publish a clone after each event and read it without a lock. There is no clock:
-//! `now` is an argument.
+//! A broker node builds a view with [`from_snapshot`](View::from_snapshot), then passes each [`Event`] to
+//! [`apply`](View::apply), which returns the principals whose verdict may have changed. Clones share their
+//! maps, so a broker node can publish a clone after each event and read it without a lock. The view has no
+//! clock: `now` is an argument.
 //!
 //! The view holds denials, not all credentials. A certificate issued here is valid unless it is in the denied
 //! set. The broker node looks up registered leaves and passwords before it consults the view.
@@ -30,9 +30,9 @@ pub enum Affected {
     All,
     /// The principals with this credential, or the lookups of a username whose password was set.
     Credential(Fingerprint),
-    /// Those of a tenant.
+    /// The principals of a tenant.
     Tenant(TenantName),
-    /// Those of a tenant's certificates: an authority changed, or a serial number was revoked.
+    /// A tenant's principals with a certificate, because an authority changed or a serial number was revoked.
     Certificates(TenantName),
     /// All principals, because a setting changed.
     Settings,
@@ -55,12 +55,12 @@ impl Affected {
     }
 }
 
-/// The read model. Two views of the same state are equal, however they came to it.
+/// The read model. Two views of the same state are equal, whether they were built from events or a snapshot.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct View {
     revision: Revision,
     tenants: OrdMap<TenantName, State>,
-    /// For tenants that have had an authority.
+    /// Only for tenants that have had an authority or a revoked serial number.
     hierarchies: OrdMap<TenantName, Arc<Hierarchy>>,
     denied: OrdMap<Fingerprint, Denial>,
     /// Credentials that expired before this time may be missing from `denied`.
@@ -68,7 +68,7 @@ pub struct View {
     settings: Settings,
     ticket_keys: Option<SealedTicketKeys>,
     peers: OrdMap<NodeId, Peer>,
-    /// By the name of the broker nodes.
+    /// Keyed by broker node name.
     drained: OrdMap<NodeName, Drained>,
     /// Only for tenants that have policies or topic maps.
     policies: OrdMap<TenantName, Arc<Policies>>,
@@ -142,7 +142,7 @@ impl View {
             }
             Change::Horizon(time) => nobody(std::mem::replace(&mut self.horizon, *time)),
             Change::Setting { key, value } => {
-                // A key or value of a newer control plane is none of this build's concern.
+                // Ignore a key or value that only a newer control plane supports.
                 let before = self.settings.clone();
                 let _ = self.settings.set(key, Some(value));
                 (self.settings != before).then_some(Affected::Settings)
@@ -193,7 +193,7 @@ impl View {
         None
     }
 
-    /// A snapshot also has the rows of deleted tenants; they are ignored.
+    /// Ignores changes for deleted tenants, whose rows a snapshot also contains.
     fn change_hierarchy(
         &mut self,
         tenant: &TenantName,
@@ -217,22 +217,23 @@ impl View {
         self.hierarchies.values().flat_map(|hierarchy| hierarchy.authorities())
     }
 
-    /// The policies of a tenant; `None` where there are none.
+    /// The policies of a tenant; `None` if it has none.
     pub fn policies(&self, tenant: &TenantName) -> Option<&Arc<Policies>> {
         self.policies.get(tenant)
     }
 
-    /// Whether all policies are those of the view from which this one was cloned, or that was cloned from it.
+    /// Whether both views share the same policy storage: one is a clone of the other, and no policy has
+    /// changed since.
     pub fn shares_policies(&self, other: &View) -> bool {
         self.policies.ptr_eq(&other.policies)
     }
 
-    /// The settings in force.
+    /// The effective settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// The keys of TLS session tickets, as they came.
+    /// The TLS session ticket keys, as received.
     pub fn ticket_keys(&self) -> Option<&SealedTicketKeys> {
         self.ticket_keys.as_ref()
     }
@@ -247,12 +248,12 @@ impl View {
         self.drained.get(name)
     }
 
-    /// The state of a tenant; `None` where there is none.
+    /// The state of a tenant; `None` if it does not exist.
     pub fn tenant(&self, name: &TenantName) -> Option<State> {
         self.tenants.get(name).copied()
     }
 
-    /// Why a credential is denied by itself or its device.
+    /// The denial of a credential, caused by its own state or its device's.
     pub fn denied(&self, fingerprint: &Fingerprint) -> Option<&Denial> {
         self.denied.get(fingerprint)
     }

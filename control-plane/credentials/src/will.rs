@@ -1,7 +1,8 @@
 //! Authorization of wills.
 //!
-//! A will is a PUBLISH on behalf of a client that is gone, and is authorized when it fires. Broker nodes and
-//! the leader of the message log both do that: first [`check`], then the client's policies.
+//! A will is a PUBLISH on behalf of a disconnected client, and is authorized when it is published. Both
+//! broker nodes and the leader of the message log call [`check`] first, and then evaluate the client's
+//! policies.
 
 use revoq_mqtt::Topic;
 
@@ -11,13 +12,13 @@ use crate::view::View;
 /// Why a will is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum WillDenial {
-    /// Its topic is reserved for the server.
+    /// The topic is reserved for the server.
     ReservedTopic,
     /// The client's credential is denied and `will_on_cut` is off, or its tenant is deleted.
     Credential,
     /// The client's policies do not allow the PUBLISH.
     Policy,
-    /// The decision depends on something about the client that is no longer known.
+    /// The decision depends on client attributes that are no longer known.
     Undecidable,
 }
 
@@ -26,7 +27,7 @@ impl WillDenial {
     pub const ALL: [WillDenial; 4] =
         [WillDenial::ReservedTopic, WillDenial::Credential, WillDenial::Policy, WillDenial::Undecidable];
 
-    /// Its name in metrics and logs.
+    /// The name used in metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
             WillDenial::ReservedTopic => "reserved_topic",
@@ -37,8 +38,8 @@ impl WillDenial {
     }
 }
 
-/// Checks everything except the policies. `client` is the client identifier, and whether the client's credentials would be
-/// accepted now; `None` if the client is unknown.
+/// Checks everything except the policies. `client` holds the client identifier and whether the client's
+/// credentials would be accepted now. It is `None` if the client is unknown.
 pub fn check(
     view: &View,
     tenant: &TenantName,

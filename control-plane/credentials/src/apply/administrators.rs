@@ -62,7 +62,7 @@ fn insert(
     Ok(Done::one())
 }
 
-/// Removes the administrator that holds the name in the whole cluster.
+/// Removes an administrator by its cluster-wide name.
 pub(super) fn remove(transaction: &mut Transaction<'_>, name: &AdministratorName) -> Result<Done, Error> {
     let found = query::row(transaction, &keys::administrator(name))?;
     delete(transaction, &expect_found(found, "administrator", name.as_str())?)

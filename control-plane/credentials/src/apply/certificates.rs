@@ -55,7 +55,7 @@ pub(super) fn restore(
     insert(transaction, new, &certificate)
 }
 
-/// Replaces an incomplete certificate by the whole one. It keeps its id, its state and its times.
+/// Replaces an incomplete certificate with the complete one, keeping its id, state and times.
 fn complete(
     transaction: &mut Transaction<'_>,
     new: &NewCertificate,
@@ -89,7 +89,7 @@ fn insert(
     announce(transaction, certificate, &device)
 }
 
-/// The registration row of a new certificate. One that is issued here has none.
+/// The registration row of a new certificate. A certificate issued by this cluster has none.
 fn registration(
     transaction: &Transaction<'_>,
     new: &NewCertificate,
@@ -113,7 +113,7 @@ fn announce(
     deny(transaction, certificate, device.status)?;
     let Certificate { id, tenant, fingerprint, serial, not_after, authority, .. } = certificate;
     transaction.changes.push(Change::Registered(*fingerprint));
-    // A release without this feature leaves the authority out, and its entries must be the same.
+    // Releases without this feature omit the authority, and all replicas must write identical entries.
     let names_authority = transaction.exists(&keys::feature(Feature::Resize.name()))?;
     let by = authority.as_ref().filter(|_| names_authority).map(|authority| format!(", by {authority}"));
     let by = by.unwrap_or_default();
@@ -266,7 +266,7 @@ fn link(transaction: &mut Transaction<'_>, certificate: &Certificate, der: &[u8]
     count(transaction, certificate, |count| count + 1)
 }
 
-/// The indexes that find a certificate also when it is deleted.
+/// The index keys that remain after a certificate is deleted.
 fn serial_keys(certificate: &Certificate) -> [Vec<u8>; 2] {
     let Certificate { id, issuer, issuer_text, serial, .. } = certificate;
     [
@@ -275,7 +275,7 @@ fn serial_keys(certificate: &Certificate) -> [Vec<u8>; 2] {
     ]
 }
 
-/// The indexes of the certificates that are not deleted.
+/// The index keys that exist only while a certificate is not deleted.
 fn live_keys(certificate: &Certificate) -> [Vec<u8>; 3] {
     let Certificate { id, tenant, device, authority, issued, .. } = certificate;
     [
@@ -338,7 +338,7 @@ pub(super) fn deny(
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, above, not_after))
 }
 
-/// Gives a registered certificate to an authority that signed it.
+/// Makes `authority` the authority of a registered certificate that it signed.
 pub(super) fn adopt(
     transaction: &mut Transaction<'_>,
     certificate: &mut Certificate,
@@ -352,7 +352,8 @@ pub(super) fn adopt(
     transaction.put(keys::certificate(&certificate.id), certificate);
 }
 
-/// A certificate that an authority issued is kept to explain its denial; a registered leaf is only denied.
+/// Removes a deleted certificate from the indexes and counts. An issued certificate keeps its row to explain
+/// its denial. A registered leaf keeps only the denial.
 fn unlink(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<(), ReadError> {
     for key in live_keys(certificate) {
         transaction.delete(key);
@@ -370,7 +371,7 @@ fn unlink(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Resul
     Ok(())
 }
 
-/// Removes the rows of a certificate that is deleted.
+/// Removes the rows of a deleted certificate.
 pub(super) fn forget(transaction: &mut Transaction<'_>, certificate: &Certificate) {
     transaction.delete(keys::certificate(&certificate.id));
     transaction.delete(keys::certificate_der(&certificate.id));

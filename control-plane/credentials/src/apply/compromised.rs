@@ -19,7 +19,7 @@ pub(super) fn is_compromised(status: Status, is_authority: bool) -> bool {
     }
 }
 
-/// Remembers the key of a DER certificate.
+/// Records the key of a DER certificate as compromised.
 pub(super) fn note(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,

@@ -57,12 +57,11 @@ pub(super) fn set(
     Ok(true)
 }
 
-/// Removes the denials of at most `limit` credentials that expired long ago, and the rows of those that are
-/// deleted.
+/// Removes the denials of at most `limit` credentials that expired long ago, and the rows of the deleted
+/// certificates among them.
 ///
-/// Pruning relies on the command's time, which may be wrong. The horizon therefore keeps the pruned
-/// credentials out whatever the clocks say, and the denials are archived so that [`unprune`] can undo the
-/// step.
+/// Pruning relies on the command's time, which may be wrong. The horizon therefore rejects pruned credentials
+/// regardless of any clock, and the denials are archived so that [`unprune`] can undo the step.
 pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(), ReadError> {
     let from = keys::denied_until(Millis(0));
     let to = keys::denied_until(transaction.time.minus(DENIED_AFTER_EXPIRY_MS));
@@ -77,7 +76,7 @@ pub(super) fn prune(transaction: &mut Transaction<'_>, limit: usize) -> Result<(
     if let Some(last) = pruned.last()
         && transaction.uses(Feature::DurableRevocation)?
     {
-        // First in the event, which may reach a broker node in parts.
+        // The horizon comes first, because the event may reach a broker node in parts.
         let horizon = query::horizon(transaction)?.max(last.not_after.plus(1));
         set_horizon(transaction, horizon);
         for denial in &pruned {
@@ -107,7 +106,7 @@ pub(super) fn unprune(transaction: &mut Transaction<'_>) -> Result<(), ReadError
     for (key, bytes) in archived {
         let denial: Denial = decode_row(&key, &bytes)?;
         transaction.delete(key);
-        // The credential may have changed since, and its row knows best.
+        // The credential may have changed since it was pruned, so its row takes precedence.
         match query::held_by_fingerprint(transaction, &denial.fingerprint)? {
             Some(credential) => {
                 let device = query::device_status(transaction, credential.tenant(), credential.device())?;

@@ -1,4 +1,4 @@
-//! Rules of external authorities, and certificates that such a rule registers.
+//! First-use rules of external authorities, and the certificates that these rules register.
 
 use crate::command::NewCertificate;
 use crate::event::{AuthorityView, Change};
@@ -36,7 +36,7 @@ pub(super) fn set(
     Ok(Done::one())
 }
 
-/// Refuses a rule for an authority whose certificates are registered when they are issued.
+/// Refuses a first-use rule for an issuing authority, whose certificates are registered when they are issued.
 pub(super) fn check_rule(authority: &Authority) -> Result<(), Refusal> {
     if authority.first_use.is_some() && authority.sealed_key.is_some() {
         let subject = format!("authority {}/{}", authority.tenant, authority.name);
@@ -107,7 +107,7 @@ fn by_hand(new: &NewCertificate) -> String {
     format!("`revoqctl certificate register '{}' FILE{tenant}`", new.device)
 }
 
-/// The status with which a certificate begins.
+/// The initial status of a certificate.
 pub(super) fn status(new: &NewCertificate) -> Status {
     match &new.taken {
         Some(Taken { needs_approval: true, .. }) => Status::SUSPENDED_UNUSED,

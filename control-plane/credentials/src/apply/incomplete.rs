@@ -1,7 +1,8 @@
 //! Incomplete certificates: those restored from an audit entry that had no record, and so no DER.
 //!
 //! Their issuer is unknown, so a selector may miss them. [`plan::precautions`](crate::plan::precautions)
-//! finds them by the index that is kept here. Registering the certificate again completes it.
+//! finds them through the index that this module maintains. Registering such a certificate again completes
+//! it.
 
 use crate::command::NewCertificate;
 use crate::features::Feature;
@@ -12,8 +13,8 @@ use crate::state::State;
 use crate::transaction::Transaction;
 use revoq_rows::ReadError;
 
-/// Indexes a certificate if it is incomplete, and returns whether it is. One that was issued here needs no
-/// DER, because its authority is its whole path.
+/// Indexes a certificate if it is incomplete, and returns whether it is. A certificate issued by this cluster
+/// needs no DER, because its authority is its whole path.
 pub(super) fn note(transaction: &mut Transaction<'_>, certificate: &Certificate) -> Result<bool, ReadError> {
     // Only restored certificates can lack a subject.
     if !certificate.subject_text.is_empty()

@@ -24,7 +24,7 @@ use super::{Done, certificates, check_length};
 pub(super) fn check(registration: &Registration) -> Result<(), Refusal> {
     let remedy = "give the leaf with the certificates between it and its authority, and no others";
     check_most("companions_max", registration.companions.len(), COMPANIONS_MAX, remedy)?;
-    // An authority is named once, and there are no more than that.
+    // Each authority appears once, so the tenant's authority limit bounds the list.
     let authorities_max = usize::try_from(AUTHORITIES_PER_TENANT_MAX).unwrap_or(usize::MAX);
     let remedy = "name each authority of the tenant once";
     check_most("authorities_per_tenant_max", registration.authorities.len(), authorities_max, remedy)?;
@@ -72,7 +72,7 @@ pub(super) fn remove(
     Ok(true)
 }
 
-/// Lists a certificate by its time of issue under every authority that it is linked to.
+/// Indexes a certificate by time of issue under every authority that it is linked to.
 pub(super) fn index_by_time(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -85,7 +85,7 @@ pub(super) fn index_by_time(
     Ok(())
 }
 
-/// Lists the intermediates that came with a certificate by their subjects.
+/// Indexes a certificate's intermediates by subject.
 pub(super) fn index_intermediates(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -110,7 +110,7 @@ fn intermediate_keys(
     Ok(prefixes.map(|prefix| keys::with_id(prefix, &certificate.id)).collect())
 }
 
-/// The entry under the authority of the certificate's row goes with that row.
+/// Skips the certificate's own authority, whose index entry is removed together with the certificate's row.
 fn unindex_by_time(
     transaction: &mut Transaction<'_>,
     certificate: &Certificate,
@@ -158,8 +158,8 @@ fn index_keys(certificate: &Certificate, registration: &Registration) -> Vec<Vec
     companions.chain(authorities).map(|prefix| keys::with_id(prefix, &certificate.id)).collect()
 }
 
-/// The worst status above a certificate: that of its device, and of the authorities that deny it by its
-/// fingerprint.
+/// The most severe status that a certificate inherits: from its device, or from a linked authority that
+/// denies it by fingerprint.
 pub(super) fn above(
     reader: &dyn Reader,
     certificate: &Certificate,
@@ -238,8 +238,8 @@ fn link_one(
         None => false,
     };
     if transaction.uses(Feature::DurableRevocation)? {
-        // A deleted authority keeps denying its certificates, whichever authority takes its place in their
-        // rows.
+        // A deleted authority keeps denying its certificates, even after another authority replaces it in
+        // their rows.
         let deleted = certificate.authority.clone().filter(|_| !has_owner);
         let unlisted = deleted.filter(|deleted| !registration.authorities.contains(deleted));
         registration.authorities.extend(unlisted);

@@ -5,8 +5,11 @@
 //! entries and the event. A refusal writes only an audit entry. A retry of a completed request writes
 //! nothing.
 //!
-//! Each command about credentials prunes a few members of the denied set that expired
-//! [`DENIED_AFTER_EXPIRY_MS`] before its time, and with them the certificates that are deleted.
+//! The wording of refusals and audit entries in these modules is frozen. It enters the hash-chained audit
+//! log, which must be identical on replicas of different releases.
+//!
+//! Each command that concerns credentials also prunes a few denials of credentials that expired at least
+//! [`DENIED_AFTER_EXPIRY_MS`] earlier, together with the rows of the deleted certificates among them.
 //!
 //! [`DENIED_AFTER_EXPIRY_MS`]: crate::limits::DENIED_AFTER_EXPIRY_MS
 
@@ -68,7 +71,7 @@ struct Done {
 }
 
 impl Done {
-    /// One row changed, and an event says so.
+    /// The result for one changed row, with an event.
     fn one() -> Done {
         Done { changed: 1, announce: true, ..Done::default() }
     }
@@ -79,8 +82,8 @@ impl Done {
     }
 }
 
-/// Applies a command. The writes are to be committed before anything else at a higher revision is applied; an
-/// error is the store's, and nothing was applied.
+/// Applies a command. The caller must commit the writes before it applies a higher revision. An error means
+/// that reading the store failed, and nothing was applied.
 pub fn apply(reader: &dyn Reader, revision: Revision, command: &Command) -> Result<Applied, ReadError> {
     match attempt(reader, revision, command) {
         Ok(applied) => Ok(applied),
@@ -185,7 +188,7 @@ fn carry_out(txn: &mut Transaction<'_>, operation: &Operation) -> Result<Done, E
     }
 }
 
-/// Such commands prune the denied set.
+/// Whether an operation concerns credentials, and so prunes the denied set.
 fn is_about_credentials(operation: &Operation) -> bool {
     matches!(
         operation,
@@ -233,7 +236,7 @@ fn finish(mut transaction: Transaction<'_>, command: &Command, done: &Done) -> R
     Ok(Applied { writes: transaction.into_writes(), result: Ok(outcome), event })
 }
 
-/// Starts over with nothing but the audit entry.
+/// Writes only the audit entry of a refusal, in a new transaction.
 fn refuse(
     reader: &dyn Reader,
     revision: Revision,

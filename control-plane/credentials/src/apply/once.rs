@@ -18,7 +18,7 @@ pub(super) fn make_room(transaction: &mut Transaction<'_>) -> Result<(), Error> 
         let request = key
             .last_chunk()
             .copied()
-            .ok_or_else(|| ReadError(format!("key {} names no request", key.escape_ascii())))?;
+            .ok_or_else(|| ReadError(format!("key {} has no idempotency key", key.escape_ascii())))?;
         forget(transaction, &request)?;
     }
     let there_are = query::requests_kept(transaction)?;

@@ -73,7 +73,7 @@ fn detail(new: &NewPassword) -> String {
     }
 }
 
-/// The first password of a username.
+/// Counts the first password of a username, and returns its initial status.
 fn add(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<Status, Error> {
     let there_are = query::passwords_of_device(transaction, &new.tenant, &new.device)?.len();
     let remedy = "delete passwords that the device no longer uses";
@@ -82,8 +82,9 @@ fn add(transaction: &mut Transaction<'_>, new: &NewPassword) -> Result<Status, E
     Ok(Status::INACTIVE)
 }
 
-/// Cuts the sessions of the previous password. It counts as suspended, so that the device can resume them
-/// with the new one. A new password does not lift a suspension.
+/// Cuts the sessions of the previous password, and returns the status of the new one. The previous password
+/// counts as suspended, so that the device can resume its sessions. A new password does not lift a
+/// suspension.
 fn replace(transaction: &mut Transaction<'_>, before: &Password, new: &NewPassword) -> Result<Status, Error> {
     let subject = format!("password {}/{}", before.tenant, before.username);
     if before.device != new.device {
@@ -140,7 +141,7 @@ pub(super) fn deny(
     denials::set(transaction, fingerprint, denials::denial(fingerprint, status, device, not_after))
 }
 
-/// Changes every count of passwords.
+/// Updates the password counts of the cluster and the tenant.
 fn count(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,

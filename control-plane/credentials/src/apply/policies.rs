@@ -210,7 +210,7 @@ fn note(transaction: &mut Transaction<'_>, tenant: &TenantName, name: &PolicyNam
     transaction.entries.push(Draft { subject: format!("policy {tenant}/{name}"), ..draft });
 }
 
-/// For the audit log.
+/// Formats a policy on one line for the audit log.
 fn on_one_line(policy: &Policy) -> String {
     policy.statements().iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }

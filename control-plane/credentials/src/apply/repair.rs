@@ -6,8 +6,8 @@
 //! | table | step |
 //! |---|---|
 //! | audit log | denies deleted certificates that a wrong clock had pruned; finds replays that may have missed certificates |
-//! | authorities | queues external ones for linking; notes compromised keys |
-//! | certificates | recomputes the denial; notes compromised keys; fills the new indexes |
+//! | authorities | queues external ones for linking; records compromised keys |
+//! | certificates | recomputes the denial; records compromised keys; fills the new indexes |
 //! | tokens | recomputes the denial |
 
 use crate::command::Operation;
@@ -35,13 +35,13 @@ pub(super) fn step(transaction: &mut Transaction<'_>) -> Result<Done, Error> {
     if let Some(from) = repair.next.take() {
         repair.next = visit(transaction, &mut repair, from)?;
         transaction.put(keys::repair(), &repair);
-        // Denials that were pruned rightly have just been recomputed.
+        // Recomputing may have restored denials that were correctly pruned.
         denials::prune(transaction, REPAIR_MAX)?;
     }
     Ok(Done { changed: 1, announce: !transaction.changes.is_empty(), ..Done::default() })
 }
 
-/// Visits the next rows and returns the key after them; `None` after the last.
+/// Visits the next batch of rows and returns the key to resume from; `None` after the last row.
 fn visit(
     transaction: &mut Transaction<'_>,
     repair: &mut Repair,
@@ -79,7 +79,7 @@ fn audit_entry(
     if entry.record.is_some() {
         return Ok(());
     }
-    if let Some(Operation::Recall { certificate }) = replay::from_prose(entry)
+    if let Some(Operation::Recall { certificate }) = replay::operation_from_text(entry)
         && query::row_by_fingerprint(transaction, &certificate.fingerprint)?.is_none()
         && query::denied(transaction, &certificate.fingerprint)?.is_none()
     {
@@ -91,7 +91,7 @@ fn audit_entry(
     if repair.was_restored
         && let Some(
             Selector::Authority { tenant, .. } | Selector::IssuedBefore { tenant, authority: Some(_), .. },
-        ) = replay::denied_in_prose(entry)
+        ) = replay::denial_from_text(entry)
     {
         repair.suspect_tenants.insert(tenant);
     }

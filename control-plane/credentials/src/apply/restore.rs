@@ -15,11 +15,11 @@ use crate::x509;
 
 use super::{Done, certificates, first_use, nodes, settings};
 
-/// The lost cluster may have given numbers to nodes after the backup: they are not given again.
+/// The lost cluster may have assigned node ids after the backup. Skipping this many avoids reusing them.
 const NUMBERS_SKIPPED: u64 = 1_000_000;
 
-/// Replaces the lost replicas with a single one. Since the backup, join tokens may have been used and ticket
-/// keys dropped.
+/// Replaces the lost replicas with a single one. Also deletes the join tokens and replaces the ticket keys,
+/// which may have been used up or retired since the backup.
 pub(super) fn restore(
     transaction: &mut Transaction<'_>,
     node: &Node,
@@ -58,8 +58,7 @@ pub(super) fn recall(
     expect_restored(transaction)?;
     let RecalledCertificate { tenant, authority, .. } = recalled;
     let authority = authority.as_ref().map(|name| query::authority(transaction, tenant, name)).transpose()?;
-    // An external authority is only the likely issuer: an intermediate may stand between it and the
-    // certificate.
+    // An external authority is only the likely issuer: an intermediate may have signed the certificate.
     let guesses = transaction.uses(Feature::DurableRevocation)?;
     let issuer = authority.flatten().filter(|authority| guesses || authority.sealed_key.is_some());
     let is_external = issuer.as_ref().is_some_and(|authority| authority.sealed_key.is_none());

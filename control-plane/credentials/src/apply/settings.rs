@@ -66,7 +66,7 @@ fn write(
     Ok(Done::one_if(changed))
 }
 
-/// Changes a quota setting of a tenant, or of the cluster. Broker nodes are not told.
+/// Changes a quota setting of a tenant or of the cluster. Broker nodes are not notified.
 pub(super) fn set_quota(
     transaction: &mut Transaction<'_>,
     tenant: Option<&TenantName>,

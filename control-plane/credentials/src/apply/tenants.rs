@@ -126,7 +126,7 @@ pub(super) fn check_labels(labels: &Labels) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Writes a new device; `made_by` as in [`Device`].
+/// Writes a new device. For `made_by`, see [`Device`].
 pub(super) fn add_device(
     transaction: &mut Transaction<'_>,
     tenant: &TenantName,

@@ -132,8 +132,8 @@ fn change_authority(
     Ok((Done { changed: below, announce: true, ..Done::default() }, draft(subject, before, state)))
 }
 
-/// Refuses to delete a revoked authority if another one with its name and key would take its place, and so
-/// accept its certificates again. For one that was superseded, that is the intention.
+/// Refuses to delete a revoked authority if another one with the same name and key would replace it, which
+/// would accept its certificates again. This is allowed if the authority was revoked as superseded.
 fn check_stays_denied(
     transaction: &Transaction<'_>,
     subject: &str,
@@ -158,8 +158,8 @@ fn check_stays_denied(
     }
 }
 
-/// A device keeps its certificates' own states, so that a reactivation gives back what was before; only its
-/// deletion deletes them.
+/// Applies a transition to a device. Its credentials keep their own states, so that a reactivation restores
+/// them. Only deleting the device deletes them.
 fn change_device(
     transaction: &mut Transaction<'_>,
     mut device: Device,
@@ -221,8 +221,8 @@ fn delete(transaction: &mut Transaction<'_>, credential: Held, device: Status) -
     Ok(true)
 }
 
-/// Applies a transition to each credential for which it is legal. An illegal transition is refused for a
-/// single credential, and only counted for several.
+/// Applies a transition to each credential for which it is legal. An illegal transition is refused if a
+/// single credential is selected, and counted as unchanged otherwise.
 fn change_credentials(
     transaction: &mut Transaction<'_>,
     selector: &Selector,
@@ -261,7 +261,7 @@ fn change_credentials(
     Ok((done, draft))
 }
 
-/// Without the owner.
+/// Names a credential without its device.
 fn short(credential: &Held) -> String {
     match credential {
         Held::Certificate(certificate) => format!("certificate {}", certificate.id),
@@ -270,7 +270,7 @@ fn short(credential: &Held) -> String {
     }
 }
 
-/// The audit log names a credential by its own name and owner, however it was selected.
+/// The audit subject for a single credential: its own name and its device, however it was selected.
 fn one(selector: &Selector, credential: &Held) -> String {
     match selector {
         Selector::Id(_) | Selector::Password { .. } | Selector::Token(_) => credential.to_string(),

@@ -1,4 +1,4 @@
-//! Reports of credentials that authenticated.
+//! Usage reports: records which credentials were used to authenticate.
 
 use crate::held::Held;
 use crate::ids::{Fingerprint, Millis};

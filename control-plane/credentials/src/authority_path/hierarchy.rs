@@ -12,10 +12,10 @@ use crate::ids::{Fingerprint, Revision, Serial};
 use crate::names::{AuthorityName, TenantName};
 use crate::state::State;
 
-/// The reason why a certificate is denied from above.
+/// A denial of a certificate by an authority or a revoked serial number on its path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PathDenial {
-    /// An authority on its path is suspended, revoked or deleted.
+    /// An authority on the path is suspended, revoked or deleted.
     Authority {
         /// The tenant of the certificate and the authority.
         tenant: TenantName,
@@ -24,12 +24,12 @@ pub enum PathDenial {
         /// The authority's state.
         state: State,
     },
-    /// Its own serial number is revoked.
+    /// The certificate's own serial number is revoked.
     Serial(RevokedSerial),
-    /// The serial number of a CA certificate on its path is revoked.
+    /// The serial number of a CA certificate on the path is revoked.
     IssuerSerial(RevokedSerial),
-    /// Its chain is [partial](Chain::is_partial) or has no leaf, and something that may be on its path is
-    /// denied.
+    /// The chain is [partial](CertificateChain::is_partial) or has no leaf, and an authority or serial number
+    /// that may be on the path is denied.
     Undecided,
 }
 
@@ -68,7 +68,7 @@ impl fmt::Display for PathDenial {
 pub(crate) struct Hierarchy {
     /// Sorted by name.
     nodes: Vec<Arc<AuthorityNode>>,
-    /// By the SHA-256 of the issuer's name and the serial number, then by the issuer's key.
+    /// Keyed by the SHA-256 of the issuer's name and the serial number, then by the issuer's key.
     serials: OrdMap<(Fingerprint, Serial), OrdMap<Vec<u8>, RevokedSerial>>,
 }
 
@@ -92,13 +92,13 @@ impl Hierarchy {
         self.nodes.iter().map(|node| &node.authority).filter(|authority| authority.state != State::Deleted)
     }
 
-    /// An authority, deleted or not.
+    /// Looks up an authority, even if it is deleted.
     pub(crate) fn authority(&self, name: &AuthorityName) -> Option<&AuthorityView> {
         self.node(name).map(|node| &node.authority)
     }
 
-    /// The worst denial on the path of a certificate. `issuer` is its nearest authority; without a chain, the
-    /// only one.
+    /// The most severe denial on a certificate's path. `issuer` is the nearest authority, and the only one if
+    /// there is no chain.
     pub(crate) fn denial(
         &self,
         tenant: &TenantName,
@@ -129,7 +129,7 @@ impl Hierarchy {
             let authorities = in_force.filter_map(|node| denied(&node.authority.name, node.authority.state));
             let serials =
                 walk.certificates.iter().filter_map(|on_path| self.serial_denial(chain, on_path, matching));
-            // The first of the worst.
+            // The first of the most severe denials.
             authorities.chain(serials).min_by_key(|denial| std::cmp::Reverse(denial.state()))
         };
         // Signatures are verified only if a denial is found by name.
@@ -213,11 +213,11 @@ impl Hierarchy {
         })
     }
 
-    /// Whether an authority that is not deleted has the name and key of a deleted one, and so takes its
-    /// place.
+    /// Whether a deleted authority has been replaced by an existing one with the same name and key.
     ///
-    /// Before revisions were recorded, trusting an authority again unlinked the deleted one. A link that is
-    /// left from then therefore ends only through a later change.
+    /// In releases that did not record revisions, trusting an authority again unlinked the deleted one. A
+    /// link that remains from such a release therefore stays in effect until one of the two authorities
+    /// changes.
     fn is_trusted_again(&self, deleted: &AuthorityNode) -> bool {
         let mut present = self.nodes.iter().filter(|node| {
             node.authority.state != State::Deleted
@@ -226,8 +226,8 @@ impl Hierarchy {
         deleted.certificate.as_ref().is_some_and(|deleted| present.any(|node| node.has_subject_of(deleted)))
     }
 
-    /// Whether something was denied after a revision without the certificates below it being in the denied
-    /// set.
+    /// Whether there is a denial whose certificates are not listed in the denied set: any revoked serial
+    /// number, or an external authority that was denied after this revision.
     fn has_unlisted_denial(&self, after: Revision) -> bool {
         let mut authorities = self.nodes.iter().map(|node| &node.authority);
         !self.serials.is_empty()

@@ -9,7 +9,7 @@ use crate::ids::Fingerprint;
 use crate::names::TenantName;
 use crate::state::State;
 
-/// Finds the authorities above a certificate whose tenant is not settled yet.
+/// Finds the authorities above a certificate whose tenant is not yet known.
 #[derive(Debug, Default)]
 pub(crate) struct AuthorityIndex {
     nodes: Vec<AuthorityNode>,
@@ -43,8 +43,8 @@ impl AuthorityIndex {
         nodes.flat_map(|node| &node.certificate).map(|certificate| certificate.outline.issuer).collect()
     }
 
-    /// Everything above a leaf, by verified signatures: among the authorities of one tenant, or of all. A
-    /// path may lead through a deleted authority, which is not listed.
+    /// Finds all issuers above a leaf by verifying signatures, among the authorities of one tenant or of all
+    /// tenants. A path may lead through a deleted authority, which is omitted from the result.
     pub(crate) fn above<'a, 'node: 'a>(
         &'node self,
         leaf: &'a PathCertificate,

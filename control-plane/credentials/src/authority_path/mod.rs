@@ -1,9 +1,9 @@
 //! Authority paths: the certificates and authorities above a client certificate.
 //!
-//! A principal carries its [`Chain`], and the view holds each tenant's [`Hierarchy`]. The path is derived
-//! from the two whenever a verdict is needed. Denying an authority is therefore a single change, however many
-//! certificates are below it, and it also reaches sessions that were admitted before the authority was
-//! trusted.
+//! A principal carries its [`CertificateChain`], and the view holds each tenant's [`AuthorityHierarchy`]. The
+//! path is derived from the two whenever a verdict is needed. Denying an authority is therefore a single
+//! change, however many certificates are below it, and it also reaches sessions that were admitted before the
+//! authority was trusted.
 
 mod hierarchy;
 mod index;
@@ -22,7 +22,8 @@ pub(crate) use hierarchy::Hierarchy;
 pub use hierarchy::PathDenial;
 pub(crate) use index::AuthorityIndex;
 
-/// A certificate on an authority path. It remembers which keys signed it, so each signature is verified once.
+/// A certificate on an authority path. It caches verification results, so each signature is verified once per
+/// key.
 #[derive(Debug)]
 pub struct PathCertificate {
     der: Box<[u8]>,
@@ -76,26 +77,27 @@ impl Hash for PathCertificate {
     }
 }
 
-/// A registered certificate and everything that was known to be above it when it was looked up.
+/// A registered certificate with the intermediates and authorities that were on its path when it was looked
+/// up.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Chain {
-    /// The certificate itself. `None` if it was restored from an audit log that did not contain it.
+    /// The leaf certificate. `None` if it was restored from an audit log that did not contain its DER.
     pub leaf: Option<Arc<PathCertificate>>,
-    /// The intermediate certificates that were registered with it. Their signatures were verified then.
+    /// The intermediates that were registered with the leaf. Their signatures were verified at registration.
     pub intermediates: Vec<Arc<PathCertificate>>,
-    /// The authorities that it is linked to.
+    /// The authorities that the leaf is linked to.
     pub authorities: Vec<AuthorityName>,
-    /// The revision that registered it; zero if that was not recorded.
+    /// The revision that registered the leaf; zero if it was not recorded.
     pub registered: Revision,
     /// The leaf's key, if broker nodes cannot verify its signatures.
     pub unusable_key: Option<Key>,
-    /// The look-up was answered by a release that omits intermediates and links. Any authority may be above
-    /// it.
+    /// Whether the lookup response came from a release that omits intermediates and links. If so, any
+    /// authority may be on the path.
     pub is_partial: bool,
 }
 
 impl Chain {
-    /// The chain of a DER certificate with nothing known above it.
+    /// Creates the chain of a DER certificate with no known intermediates or authorities.
     pub fn of_leaf(der: &[u8]) -> Chain {
         Chain {
             leaf: PathCertificate::new(der).map(Arc::new),
@@ -108,23 +110,24 @@ impl Chain {
 /// A revoked serial number. It denies that certificate and everything below it, whether registered or not.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RevokedSerial {
-    /// The only tenant in which it applies.
+    /// The only tenant in which the revocation applies.
     #[n(0)]
     pub tenant: TenantName,
-    /// The issuer, DER of the Name.
+    /// The issuer name, in DER.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub issuer: Vec<u8>,
     /// The serial number.
     #[n(2)]
     pub serial: Serial,
-    /// The issuer's public key, as in [`Outline`]. Empty: every issuer of that name.
+    /// The issuer's public key, as in [`CertificateSummary`]. If empty, every issuer with that name matches.
     #[cbor(n(3), with = "minicbor::bytes")]
     pub issuer_key: Vec<u8>,
-    /// Why it was revoked.
+    /// The revocation reason.
     #[n(4)]
     pub reason: RevocationReason,
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl std::fmt::Display for RevokedSerial {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let issuer = x509::name_text_of(&self.issuer).unwrap_or_default();

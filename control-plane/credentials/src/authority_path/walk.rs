@@ -1,4 +1,4 @@
-//! The search for everything above a certificate.
+//! Path building: finds all authorities and intermediates above a certificate.
 
 use super::PathCertificate;
 use crate::event::AuthorityView;
@@ -26,12 +26,12 @@ impl AuthorityNode {
     }
 }
 
-/// How an issuer is recognised.
+/// How a certificate is matched to its issuer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Matching {
-    /// By its name alone. Fast, and finds too much if two authorities share a name.
+    /// By name only. This is fast, but gives false positives if two authorities share a name.
     Name,
-    /// By its name and the signature.
+    /// By name and signature.
     Signature,
 }
 
@@ -46,7 +46,8 @@ impl Matching {
     }
 }
 
-/// Every path above a leaf, nearest first. There can be several, because a CA can have several certificates.
+/// The certificates on all paths above a leaf, nearest first. There can be several paths, because a CA can
+/// have several certificates.
 #[derive(Default)]
 pub(crate) struct Walk<'a, 'node> {
     /// The authorities found.

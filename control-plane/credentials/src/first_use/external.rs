@@ -10,9 +10,9 @@ use crate::x509::{self, KEYS_TAKEN, Parsed};
 /// An unregistered certificate and the chain that its client presented.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Newcomer {
-    /// The certificate, DER.
+    /// The leaf certificate, in DER.
     pub leaf: Vec<u8>,
-    /// Those between it and its authority, where the client sent them; at most [`COMPANIONS_MAX`].
+    /// The intermediates that the client sent; at most [`COMPANIONS_MAX`].
     pub intermediates: Vec<Vec<u8>>,
 }
 
@@ -34,7 +34,7 @@ impl ExternalAuthorities {
         ExternalAuthorities(AuthorityIndex::new(authorities.filter(|authority| !authority.signs)))
     }
 
-    /// Whether these are the external ones among some authorities.
+    /// Whether this index holds exactly the external authorities among `authorities`.
     pub fn are_those_of<'a>(&self, authorities: impl Iterator<Item = &'a AuthorityView>) -> bool {
         authorities.filter(|authority| !authority.signs).eq(self.all())
     }
@@ -51,7 +51,7 @@ impl ExternalAuthorities {
     /// The authority that registers a certificate: the nearest one above it, if it has a first-use rule.
     ///
     /// # Errors
-    /// The reason why no authority registers it.
+    /// The reason why no authority registers the certificate.
     pub fn taker(&self, newcomer: &Newcomer, now: Millis) -> Result<&AuthorityView, NotTaken> {
         let leaf = x509::parse(&newcomer.leaf)?;
         let above = self.above(newcomer);
@@ -88,7 +88,7 @@ fn check(leaf: &Parsed, now: Millis) -> Result<(), NotTaken> {
     } else if now > leaf.not_after {
         format!("it expired at {}", leaf.not_after)
     } else if leaf.is_ca {
-        "it is the certificate of an authority".to_owned()
+        "it is a CA certificate".to_owned()
     } else if !leaf.key.can_authenticate() {
         format!("its key is {}: {KEYS_TAKEN}", leaf.key)
     } else {

@@ -34,7 +34,7 @@ pub struct FirstUse {
 }
 
 impl FirstUse {
-    /// A rule.
+    /// Creates a rule.
     ///
     /// # Errors
     /// A template cannot produce a valid value, or gives all devices the same name.
@@ -44,7 +44,7 @@ impl FirstUse {
         labels: BTreeMap<LabelKey, Template>,
     ) -> Result<FirstUse, NameError> {
         if device.is_constant() {
-            let rule = "with at least one field, such as ${cn}: each device needs a name of its own";
+            let rule = "use at least one field, such as ${cn}, so that each device gets its own name";
             return Err(NameError::new("device name", &device.to_string(), rule));
         }
         device.sample().parse::<DeviceName>()?;
@@ -66,7 +66,8 @@ impl FirstUse {
         }
     }
 
-    /// The same with the templates, for the audit log.
+    /// The registration mode with the templates. This text is frozen because `apply` writes it to the audit
+    /// log.
     pub(crate) fn text(rule: Option<&FirstUse>) -> String {
         let mut text = format!("registration {}", FirstUse::kind(rule));
         if let Some(FirstUse { device, labels, .. }) = rule {
@@ -76,7 +77,7 @@ impl FirstUse {
         text
     }
 
-    /// Whether somebody has to reactivate each certificate.
+    /// Whether an operator must approve each certificate by reactivating it.
     pub fn needs_approval(&self) -> bool {
         self.needs_approval
     }
@@ -91,11 +92,11 @@ impl FirstUse {
         &self.labels
     }
 
-    /// Name and labels of the device of a certificate (DER). A label whose fields the certificate does not
-    /// have is left out.
+    /// Derives the device name and labels from a DER certificate. A label is omitted if the certificate lacks
+    /// one of its fields.
     ///
     /// # Errors
-    /// [`NotTaken::Field`] and [`NotTaken::Name`].
+    /// The certificate is malformed, lacks a field for the device name, or yields an invalid name or label.
     pub fn describe(&self, leaf: &[u8]) -> Result<(DeviceName, Labels), NotTaken> {
         let fields = Fields::of(leaf)?;
         let name = self.device.fill(&fields).map_err(NotTaken::Field)?.parse()?;
@@ -109,7 +110,7 @@ impl FirstUse {
     }
 }
 
-/// How the rule of its authority registers a certificate.
+/// The parameters of a first-use registration.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Taken {
     /// Whether the authority's rule requires approval.
@@ -128,7 +129,7 @@ pub struct Taken {
 /// message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotTaken {
-    /// No external authority signed it, or the nearest takes none at first use.
+    /// No external authority signed the certificate, or the nearest one has no first-use rule.
     #[error("certificate not registered")]
     NotRegistered,
     /// Authorities of two tenants signed the certificate, so its tenant is ambiguous.
@@ -136,25 +137,24 @@ pub enum NotTaken {
         "certificate not registered; {0} and {1} both signed it: register it with `revoqctl certificate register`"
     )]
     SeveralTenants(String, String),
-    /// An authority that signed it is suspended or revoked.
+    /// An authority on the certificate's path is suspended or revoked.
     #[error("authority {1}; {0}")]
     Denied(String, State),
-    /// Its authority takes no more certificates.
-    #[error("authority expired; {0} ended at {1}: trust the one that follows it")]
+    /// The certificate's authority has expired.
+    #[error("authority expired; {0} expired at {1}: trust its successor")]
     AuthorityExpired(String, Millis),
-    /// The certificate cannot be read, or is not valid now.
+    /// The certificate is malformed, outside its validity period, a CA certificate, or has an unsupported
+    /// key.
     #[error("certificate not valid; {0}")]
     Leaf(String),
     /// No valid path leads to the authority.
     #[error("certificate not valid for {0}; {1}")]
     Path(String, String),
     /// The certificate lacks a field that the device name template needs.
-    #[error(
-        "no device can be made of it; the certificate has no ${{{0}}}, which the rule of its authority asks for"
-    )]
+    #[error("cannot create a device; the certificate has no ${{{0}}}, which the first-use rule requires")]
     Field(Field),
     /// The rule produces an invalid name or label.
-    #[error("no device can be made of it; {0}")]
+    #[error("cannot create a device; {0}")]
     Name(#[from] NameError),
 }
 

@@ -9,7 +9,8 @@ use crate::limits::TEMPLATE_BYTES_MAX;
 use crate::names::NameError;
 use crate::x509::{Field, Fields};
 
-/// A text with fields of a certificate: `pump-${san.dns}`. `${` always begins a [`Field`].
+/// A string with placeholders for certificate fields, such as `pump-${san.dns}`. `${` always begins a
+/// [`Field`].
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Template(Vec<Part>);
 
@@ -20,20 +21,20 @@ enum Part {
 }
 
 impl Template {
-    /// `${cn}`.
+    /// The template `${cn}`.
     pub fn common_name() -> Template {
         Template(vec![Part::Field(Field::Subject("CN".to_owned()))])
     }
 
-    /// The text for one certificate.
+    /// Substitutes the fields of a certificate.
     ///
     /// # Errors
-    /// The field that the certificate does not have.
+    /// Returns the field that the certificate lacks.
     pub fn fill(&self, fields: &Fields) -> Result<String, Field> {
         self.fill_by(|field| fields.value(field).ok_or_else(|| field.clone()))
     }
 
-    /// The text for a certificate in which each field is `x`.
+    /// Substitutes `x` for every field.
     pub(super) fn sample(&self) -> String {
         self.fill_by(|_| Ok("x")).unwrap_or_default()
     }
@@ -46,7 +47,7 @@ impl Template {
         self.0.iter().map(part).collect()
     }
 
-    /// Whether it is the same for all certificates.
+    /// Whether the template contains no fields.
     pub(super) fn is_constant(&self) -> bool {
         self.0.iter().all(|part| matches!(part, Part::Text(_)))
     }
@@ -63,7 +64,7 @@ impl FromStr for Template {
         let (mut parts, mut rest) = (Vec::new(), text);
         let literal = |text: &str| (!text.is_empty()).then(|| Part::Text(text.to_owned()));
         while let Some((before, after)) = rest.split_once("${") {
-            let (name, after) = after.split_once('}').ok_or_else(|| error("`}` ends what `${` begins"))?;
+            let (name, after) = after.split_once('}').ok_or_else(|| error("`${` has no closing `}`"))?;
             parts.extend(literal(before));
             parts.push(Part::Field(name.parse()?));
             rest = after;
@@ -73,6 +74,7 @@ impl FromStr for Template {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Template {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|part| match part {

@@ -13,13 +13,13 @@ use crate::{Affected, Change, Credential, Event, Held, Millis, Principal, Revisi
 
 pub(super) struct Broker {
     pub(super) view: View,
-    /// Each keeps the principal that it was admitted with.
+    /// The live sessions, each with the principal that it was admitted with.
     pub(super) sessions: BTreeMap<Proof, Principal>,
     pub(super) reverted: Option<Reverted>,
 }
 
 impl Broker {
-    /// The view of a node that starts now.
+    /// The view that a newly started node would load.
     pub(super) fn snapshot(&self, store: &MemoryStore, revision: Revision) -> View {
         let (mut changes, mut cursor) = query::snapshot(store, None, 2).expect(READS);
         while cursor.is_some() {
@@ -49,7 +49,8 @@ impl Broker {
         self.sessions.extract_if(.., is_cut).map(|(proof, _)| proof).collect()
     }
 
-    /// The principal of a handshake. A certificate that an authority of the view issued needs no look-up.
+    /// The principal that a handshake yields. A certificate issued by an authority in the view needs no
+    /// lookup.
     pub(super) fn identify(
         &self,
         store: &MemoryStore,

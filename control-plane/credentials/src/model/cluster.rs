@@ -1,4 +1,4 @@
-//! A control plane in memory. It sequences the crate's functions as the operations of a replica do.
+//! An in-memory control plane. It calls the crate's functions in the same order as a replica does.
 
 use revoq_rows::MemoryStore;
 
@@ -17,9 +17,9 @@ pub(super) const READS: &str = "rows in memory are readable";
 pub(super) struct Cluster {
     pub(super) store: MemoryStore,
     pub(super) revision: Revision,
-    /// For the next commands.
+    /// The timestamp for the next commands.
     pub(super) time: Millis,
-    /// Not delivered to the broker node yet.
+    /// Events that have not been delivered to the broker node yet.
     pub(super) events: Vec<Event>,
     pub(super) reverted: Option<Reverted>,
 }
@@ -40,7 +40,7 @@ impl Cluster {
     pub(super) fn commit(&mut self, operation: Operation) -> Result<Outcome, Refusal> {
         self.revision.0 += 1;
         let command =
-            Command::decode(&Command::new("model", self.time, operation).encode()).expect("it decodes");
+            Command::decode(&Command::new("model", self.time, operation).encode()).expect("the command decodes");
         let applied = apply(&self.store, self.revision, &command).expect(READS);
         self.store.commit(&applied.writes);
         self.events.extend(applied.event);
@@ -93,14 +93,14 @@ impl Cluster {
         if self.reverted != Some(Reverted::Replay) {
             for certificate in plan::precautions(&self.store, &operation).expect(READS) {
                 let (selector, transition) = (Selector::Id(certificate.id), Transition::Suspend);
-                // It may be suspended already.
+                // The certificate may already be suspended.
                 let _ = self.commit(Operation::Transition { selector, transition, comment: String::new() });
             }
         }
         self.commit(operation)
     }
 
-    /// Before the upgrade, a selector that could miss certificates waits for it.
+    /// If a selector could miss certificates, completes the upgrade and the linking first.
     fn prepare(&mut self, selector: &Selector) {
         let (Selector::Authority { tenant, name }
         | Selector::IssuedBefore { tenant, authority: Some(name), .. }) = selector
@@ -128,15 +128,15 @@ impl Cluster {
         let (revision, time) = (backup.revision, backup.time);
         let (node, ticket_keys) = (replica(9), SealedTicketKeys(vec![4]));
         self.commit(Operation::Restore { node, replicas: Vec::new(), ticket_keys, revision, time })
-            .expect("it restores");
+            .expect("the restore succeeds");
         while !query::is_migrated(&self.store).expect(READS) && self.upkeep() {}
-        let mut until = query::restored(&self.store).expect(READS).expect("it was restored").replayed;
+        let mut until = query::restored(&self.store).expect(READS).expect("the cluster was restored").replayed;
         while let Some(entry) = query::audit(&lost, until.number, 1).expect(READS).pop() {
             until = AuditHead { number: entry.number, hash: entry.hash };
             self.trust_again(&lost, &entry);
             self.redo(entry);
         }
-        self.commit(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("it finishes");
+        self.commit(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("the replay finishes");
         self.events.clear();
     }
 
@@ -147,14 +147,15 @@ impl Cluster {
             return;
         }
         let (tenant, name) =
-            entry.subject.trim_start_matches("authority ").split_once('/').expect("it has a tenant");
+            entry.subject.trim_start_matches("authority ").split_once('/').expect("the subject has a tenant");
         let key = crate::keys::authority(&tenant.parse().expect("a name"), &name.parse().expect("a name"));
         let authority = query::row(lost, &key).expect(READS).expect("authorities keep their rows");
-        self.commit(Operation::CreateAuthority { authority }).expect("it was trusted before");
+        self.commit(Operation::CreateAuthority { authority }).expect("the authority was trusted before");
     }
 
-    /// A selector can match more than it did, because a precaution suspends what was deleted. If it then
-    /// exceeds the limit, the replay lists the entry, and the operator repeats it in parts.
+    /// During a replay, a selector can match more certificates than it originally did, because a precaution
+    /// suspends certificates that were deleted. If it then exceeds the limit, the replay lists the entry, and
+    /// the operator repeats it in parts.
     fn change_one_by_one(&mut self, operation: Operation) {
         let Operation::Transition { selector, transition, .. } = operation else { return };
         let Selector::IssuedBefore { tenant, authority, time } = selector else { return };
@@ -165,7 +166,7 @@ impl Cluster {
         let range = (from.clone(), crate::keys::issued(from, time));
         for certificate in query::rows_of_index(&self.store, range, usize::MAX).expect(READS) {
             let selector = Selector::Id(certificate.id);
-            // It may be in that state already.
+            // The certificate may already be in that state.
             let _ = self.commit(Operation::Transition { selector, transition, comment: String::new() });
         }
     }
@@ -174,8 +175,8 @@ impl Cluster {
         if self.reverted == Some(Reverted::Replay) {
             entry.record = None;
         }
-        // A refusal means that it was done before, or that its credential is lost. The reference shows
-        // whether that is true.
+        // A refusal means that the change was already applied, or that its credential is lost. The comparison
+        // with the reference model verifies this.
         match replay::redo(&entry).expect("the record is intact").operation {
             Some(operation @ (Operation::Transition { .. } | Operation::RevokeSerial { .. })) => {
                 if let Err(Refusal::Limit { .. }) = self.change_state(operation.clone()) {

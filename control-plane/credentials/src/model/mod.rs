@@ -18,10 +18,11 @@ use steps::World;
 
 const STEPS: usize = 120;
 
-/// A fix that a run leaves out, to show that the model notices.
+/// A fix that a run disables, to show that the model detects the resulting bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reverted {
-    /// Principals name only their nearest authority, and higher ones deny certificate by certificate.
+    /// Principals name only their nearest authority, and higher authorities deny each certificate
+    /// individually.
     AuthorityPaths,
     /// Replay reads only the text of audit entries, and takes no precautions.
     Replay,
@@ -31,7 +32,7 @@ enum Reverted {
     Overlaps,
 }
 
-/// `SplitMix64`.
+/// A `SplitMix64` random number generator.
 struct Random(u64);
 
 impl Random {
@@ -39,7 +40,7 @@ impl Random {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("it is below a usize")
+        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("the value is below a usize bound")
     }
 
     fn one_in(&mut self, count: usize) -> bool {
@@ -51,7 +52,7 @@ impl Random {
     }
 }
 
-/// The first violation of a run, after the steps that led to it.
+/// Runs one seed. The error holds the trace of steps and the first violation.
 fn run(seed: u64, reverted: Option<Reverted>) -> Result<(), String> {
     let mut world = World::new(seed, reverted);
     let result = (0..STEPS).try_for_each(|_| world.step());

@@ -23,7 +23,7 @@ const CAS: [(&str, Option<usize>); 7] = [
     ("a", None),
     ("b", None),
 ];
-/// The CAs before this one are external.
+/// CAs with a lower index are external.
 pub(super) const FIRST_OWN_CA: usize = 5;
 /// The issuer of each leaf.
 const LEAVES: [usize; 20] = [0, 1, 1, 1, 1, 2, 2, 2, 2, 3, 4, 4, 5, 5, 5, 5, 6, 6, 0, 1];
@@ -40,7 +40,7 @@ pub(super) struct Made {
     pub(super) parsed: Parsed,
     /// Index of the CA; `None` for a root.
     pub(super) issuer: Option<usize>,
-    /// Equal for certificates of one key.
+    /// Identifies the key pair. Certificates that share a key have the same value.
     pub(super) key: usize,
 }
 
@@ -54,17 +54,17 @@ impl Pki {
                 Some(issuer) => params.signed_by(&key_pair(key), &issuers[issuer]),
                 None => params.self_signed(&key_pair(key)),
             };
-            cas.push(Made::new(certificate.expect("it is signed").der(), issuer, key));
+            cas.push(Made::new(certificate.expect("signing succeeds").der(), issuer, key));
             issuers.push(Issuer::new(params, key_pair(key)));
         }
         let leaf = |(index, issuer): (usize, usize)| {
-            // Namesake CAs use the same serial numbers, and the last leaves reuse keys.
+            // CAs with the same name use the same serial numbers, and the last leaves reuse keys.
             let serial = 1 + LEAVES[..index].iter().filter(|other| **other == issuer).count();
             let (mut params, key) = (params(&format!("leaf-{index}"), serial), index % 16);
             if index % 2 == 1 {
                 params.not_after = date_time_ymd(2026, 1, 8);
             }
-            let certificate = params.signed_by(&key_pair(key), &issuers[issuer]).expect("it is signed");
+            let certificate = params.signed_by(&key_pair(key), &issuers[issuer]).expect("signing succeeds");
             Made::new(certificate.der(), Some(issuer), key)
         };
         Pki { leaves: LEAVES.into_iter().enumerate().map(leaf).collect(), cas }
@@ -82,7 +82,7 @@ impl Pki {
 
 impl Made {
     fn new(der: &[u8], issuer: Option<usize>, key: usize) -> Made {
-        Made { der: der.to_vec(), parsed: x509::parse(der).expect("it is well-formed"), issuer, key }
+        Made { der: der.to_vec(), parsed: x509::parse(der).expect("the certificate parses"), issuer, key }
     }
 }
 
@@ -93,10 +93,10 @@ fn params(name: &str, serial: usize) -> CertificateParams {
     params
 }
 
-/// Ed25519 from a fixed seed, so that fingerprints, and with them the order of rows, are the same in every
-/// run.
+/// An Ed25519 key from a fixed seed, so that fingerprints, and therefore the order of rows, are the same in
+/// every run.
 fn key_pair(number: usize) -> KeyPair {
     const PKCS8_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
     let seed = [u8::try_from(number).expect("there are few keys"); 32];
-    KeyPair::try_from([&PKCS8_PREFIX[..], &seed].concat()).expect("it is a valid key")
+    KeyPair::try_from([&PKCS8_PREFIX[..], &seed].concat()).expect("the key is valid")
 }

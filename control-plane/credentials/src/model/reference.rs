@@ -1,5 +1,5 @@
-//! The naive reference: plain lists, no limits, no indexes, no signatures. It is told about commands that
-//! succeeded.
+//! The naive reference model: plain lists without limits, indexes or signatures. It records each successful
+//! command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,13 +46,14 @@ pub(super) struct Owned {
     pub(super) tenant: usize,
     pub(super) device: usize,
     pub(super) status: Status,
-    /// How many of the CAs above it came with it.
+    /// The number of CA certificates that were registered with the leaf.
     pub(super) given: usize,
     pub(super) step: usize,
     pub(super) issued: Millis,
 }
 
-/// The serial number of a leaf or of a CA certificate, for one issuer key or for every issuer of that name.
+/// A revoked serial number of a leaf or CA certificate, for one issuer key or for every issuer with that
+/// name.
 #[derive(Debug, Clone)]
 pub(super) struct Revoked {
     pub(super) tenant: usize,
@@ -120,7 +121,8 @@ impl Reference {
         is_revoked.then_some("a serial number on its path is revoked")
     }
 
-    /// The CAs above a leaf, as far as they came with it or were ever trusted, in one tenant or in any.
+    /// The CAs above a leaf, up to the first one that was neither registered with it nor ever trusted.
+    /// `tenant` restricts the trusted CAs to one tenant.
     pub(super) fn path(&self, leaf: usize, given: usize, tenant: Option<usize>) -> Vec<usize> {
         let is_known = |ca| {
             self.authorities.iter().any(|one| one.ca == ca && tenant.is_none_or(|own| own == one.tenant))
@@ -203,7 +205,7 @@ impl Reference {
         }
     }
 
-    /// Notes the keys of the certificates that are revoked for compromise now.
+    /// Records the keys of the certificates that are currently revoked for key compromise.
     pub(super) fn note_compromised(&mut self) {
         let is_compromised = |status: &Status| status.reason == Some(RevocationReason::KeyCompromise);
         for (proof, owned) in

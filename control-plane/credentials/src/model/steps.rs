@@ -24,11 +24,11 @@ pub(super) struct World {
     cluster: Cluster,
     backup: (Cluster, Reference),
     broker: Broker,
-    /// Sessions that began before a restore. The replay renumbers revisions, so one that is below a deleted
-    /// authority may be cut once, although it can reconnect.
+    /// Sessions that began before a restore. The replay renumbers revisions, so a session below a deleted
+    /// authority may be cut once, although its client can reconnect.
     before_restore: Vec<Proof>,
     reference: Reference,
-    /// False if the cluster may deny more than the reference: it began on an earlier release.
+    /// False if the cluster may deny more than the reference model, because it started on an earlier release.
     is_exact: bool,
     trace: Vec<String>,
 }
@@ -97,14 +97,14 @@ impl World {
         let (node, ticket_keys) = (replica(1), SealedTicketKeys(vec![3]));
         self.cluster
             .commit(Operation::Initialize { cluster, node, administrator, ticket_keys })
-            .expect("it initializes");
+            .expect("the cluster initializes");
         let (key, value) = ("client_certificate".to_owned(), Some("optional".to_owned()));
-        self.cluster.commit(Operation::SetSetting { key, value, before: None }).expect("it is a setting");
+        self.cluster.commit(Operation::SetSetting { key, value, before: None }).expect("the setting is valid");
         while self.is_exact && self.cluster.upkeep() {}
         for tenant in 0..TENANTS {
             self.cluster
                 .commit(Operation::CreateTenant { name: tenant_name(tenant) })
-                .expect("it is created");
+                .expect("the tenant is created");
             self.trust(tenant, FIRST_OWN_CA + tenant, false);
         }
     }
@@ -300,7 +300,7 @@ impl World {
         given: usize,
     ) -> Checked {
         let id = new.id;
-        // The cluster may have added intermediates that came with other certificates.
+        // The cluster may have added intermediates that were registered with other certificates.
         let companions = new.registration.iter().flat_map(|registration| &registration.companions);
         let heights =
             companions.filter_map(|one| PKI.above(leaf).iter().position(|ca| PKI.cas[*ca].der == one.der));
@@ -336,7 +336,7 @@ impl World {
             (Proof::Token(number), Operation::AddToken { token: Box::new(token) })
         } else {
             let salt = (self.reference.step as u64).to_be_bytes().to_vec();
-            let verifier = Verifier::new(salt, 4_096, [1; 32], [2; 32]).expect("it is in range");
+            let verifier = Verifier::new(salt, 4_096, [1; 32], [2; 32]).expect("the parameters are in range");
             let password = NewPassword {
                 tenant,
                 username: name("u", number),
@@ -374,7 +374,8 @@ impl World {
         let transition = match (self.random.below(10), target) {
             (0..3, _) => Transition::Suspend,
             (3..7, _) | (_, Target::Tenant(_)) => Transition::Reactivate,
-            // Earlier releases let a deleted authority's devices return with any other authority above them.
+            // Earlier releases accept a deleted authority's devices again if any other authority is above
+            // them.
             (_, Target::Authority(_)) if !self.is_exact => Transition::Revoke(reason),
             (7..9, _) => Transition::Revoke(reason),
             _ => Transition::Delete,
@@ -526,8 +527,8 @@ impl World {
         }
     }
 
-    /// Whether a credential must be accepted. Denying too much is allowed until wrongly pruned denials are
-    /// restored.
+    /// Whether a credential must be accepted. The cluster may deny too much until prematurely pruned denials
+    /// are restored.
     fn must_be_accepted(&self, proof: Proof) -> bool {
         let end = match proof {
             Proof::Leaf(leaf) => PKI.leaves[leaf].parsed.not_after,

@@ -1,5 +1,5 @@
-//! Gaps in a tenant's hierarchy: issuers that are neither trusted nor known. A denial cannot pass through
-//! one.
+//! Gaps in a tenant's CA hierarchy: issuers that are neither trusted nor known. A denial does not propagate
+//! across a gap.
 
 use std::collections::BTreeSet;
 
@@ -12,16 +12,16 @@ use revoq_rows::{ReadError, Reader};
 
 use super::all_authorities;
 
-/// The unknown issuers of a tenant's working certificates and authorities.
+/// The unknown issuers of a tenant's certificates and authorities that are not denied.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Gaps {
-    /// Their names.
+    /// The issuer names.
     pub issuers: BTreeSet<String>,
-    /// More than a page of certificates have no authority, so there may be other issuers.
+    /// Whether the list may be incomplete, because more than a page of certificates have no authority.
     pub is_truncated: bool,
 }
 
-/// The gaps that could be below a DER CA certificate. Its own issuer is not among them.
+/// The unknown issuers that could be below a DER CA certificate, excluding that certificate's own issuer.
 pub fn gaps(reader: &dyn Reader, tenant: &TenantName, below: &[u8]) -> Result<Gaps, ReadError> {
     let index = all_authorities(reader)?;
     let unknown_issuer = |der: &[u8]| {

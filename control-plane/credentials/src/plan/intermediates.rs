@@ -1,5 +1,5 @@
-//! Intermediates that came with earlier registrations. Without them, omitting an intermediate would hide
-//! which authorities are above a certificate.
+//! Intermediates from earlier registrations. Without them, a registration that omits an intermediate would
+//! hide the authorities above a certificate.
 
 use crate::authority_path::PathCertificate;
 use crate::ids::Fingerprint;
@@ -12,15 +12,16 @@ use revoq_rows::{ReadError, Reader};
 /// Candidates for the gaps in a path. They match by name; no signature has been verified.
 #[derive(Default)]
 pub(super) struct KnownIntermediates {
-    /// Each DER certificate, with the tenant that has it.
+    /// Each DER certificate, with the tenant that registered it.
     found: Vec<(TenantName, Vec<u8>)>,
-    /// There are more than [`KNOWN_INTERMEDIATES_MAX`].
+    /// Whether the search stopped at [`KNOWN_INTERMEDIATES_MAX`].
     pub(super) is_truncated: bool,
 }
 
 impl KnownIntermediates {
-    /// Those with one of the subjects, and those above them. `issuers_of` returns the issuers of the trusted
-    /// authorities with a subject, since a path may lead through these.
+    /// Finds the intermediates with one of the subjects, and the intermediates above those. `issuers_of`
+    /// returns the issuers of the trusted authorities with a subject, because a path may lead through these
+    /// authorities.
     pub(super) fn find(
         reader: &dyn Reader,
         mut subjects: Vec<Fingerprint>,
@@ -41,7 +42,7 @@ impl KnownIntermediates {
                 let (prefix, tenant, der) = read(reader, &key)?;
                 subjects.extend(PathCertificate::new(&der).map(|found| found.outline().issuer));
                 known.found.push((tenant, der));
-                // Skip the other certificates that came with it.
+                // Skip the other certificates that were registered with this intermediate.
                 (_, from) = revoq_rows::prefix(prefix);
             }
         }
@@ -64,5 +65,5 @@ fn read(reader: &dyn Reader, key: &[u8]) -> Result<(Vec<u8>, TenantName, Vec<u8>
             return Ok((prefix, tenant, companion.der));
         }
     }
-    Err(ReadError(format!("an index names an intermediate that certificate {id} does not have")))
+    Err(ReadError(format!("an index refers to an intermediate that certificate {id} does not have")))
 }

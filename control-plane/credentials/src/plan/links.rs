@@ -1,8 +1,8 @@
 //! Links from registered certificates to the authorities above them.
 //!
-//! Links are an index for lists, counts, `--issued-before` and the report of overlaps. Admission does not
-//! wait for them. Whichever of certificate and authority comes second finds the other: a registration looks
-//! for [`missing_links`] after it is committed, and trusting an authority starts a [`LinkScan`].
+//! Links are an index for lists, counts, `--issued-before` and the overlap report. Admission does not depend
+//! on them being complete. They are created whichever is added first: a registration looks for
+//! [`missing_links`] after it is committed, and trusting an authority starts a [`MissingLinkScan`].
 
 use crate::authority_path::{AuthorityIndex, PathCertificate};
 use crate::command::Operation;
@@ -19,7 +19,7 @@ use revoq_rows::{ReadError, Reader};
 
 use super::{all_authorities, companions};
 
-/// A certificate below an authority that it is not linked to.
+/// A missing link between a certificate and an authority above it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
     /// The authority's tenant.
@@ -28,7 +28,7 @@ pub struct Link {
     pub authority: AuthorityName,
     /// The certificate.
     pub certificate: CertificateId,
-    /// Its fingerprint.
+    /// The certificate's fingerprint.
     pub fingerprint: Fingerprint,
     /// The certificate's tenant. If it differs from the authority's, the link is an overlap and denies
     /// nothing.
@@ -36,7 +36,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Whether it leads to this authority.
+    /// Whether the link leads to this authority.
     pub fn leads_to(&self, authority: &Authority) -> bool {
         (&self.tenant, &self.authority) == (&authority.tenant, &authority.name)
     }
@@ -127,7 +127,7 @@ pub struct LinkScan {
 }
 
 impl LinkScan {
-    /// The authority need not be trusted yet.
+    /// Starts a scan. The authority does not have to be trusted yet.
     pub fn new(reader: &dyn Reader, authority: &Authority) -> Result<LinkScan, ReadError> {
         let is_it =
             |other: &AuthorityView| (&other.tenant, &other.name) == (&authority.tenant, &authority.name);
@@ -164,7 +164,7 @@ impl LinkScan {
         self.next_page_of(reader, |_| true)
     }
 
-    /// As [`LinkScan::next_page`], for some of the certificates.
+    /// Like [`MissingLinkScan::next_page`], but only for the certificates that satisfy `is_wanted`.
     pub(super) fn next_page_of(
         &mut self,
         reader: &dyn Reader,
@@ -202,7 +202,7 @@ pub fn exceeds_listed_denials(
     Ok(reader.scan(&from, &to, LINKED_PER_AUTHORITY_MAX + 1)?.len() + more > LINKED_PER_AUTHORITY_MAX)
 }
 
-/// Whether a certificate is linked to an authority and has another one in its row. Until the rows are
+/// Whether any certificate linked to this authority has a different authority in its row. Until the rows are
 /// migrated, a selection by time of issue misses such certificates.
 pub fn has_indirect_links(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
     let mut token = None;

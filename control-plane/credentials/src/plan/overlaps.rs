@@ -14,7 +14,7 @@ use revoq_rows::{ReadError, Reader};
 
 use super::LinkScan;
 
-/// The certificates of another tenant that a denial of an authority leaves working.
+/// The certificates of another tenant that remain valid when an authority is denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Overlap {
     /// The other tenant.
@@ -23,7 +23,8 @@ pub struct Overlap {
     pub devices: Vec<DeviceName>,
 }
 
-/// The overlaps below an authority, by tenant, and whether that is all of them. It stops after about a page.
+/// The overlaps below an authority by tenant, and whether the list is complete. The search stops after about
+/// one page.
 pub fn overlaps(reader: &dyn Reader, authority: &Authority) -> Result<(Vec<Overlap>, bool), ReadError> {
     let mut by_tenant: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let (mut token, mut count) = (None, 0);
@@ -44,9 +45,9 @@ pub fn overlaps(reader: &dyn Reader, authority: &Authority) -> Result<(Vec<Overl
     }
 }
 
-/// Whether trusting an authority reaches into another tenant: it is above that tenant's certificates or
-/// authorities, or below one of its authorities that registers certificates on first use. Only a cluster
-/// administrator may trust it then.
+/// Whether trusting an authority affects another tenant: it is above that tenant's certificates or
+/// authorities, or below one of that tenant's authorities with a first-use rule. If so, only a cluster
+/// administrator may trust it.
 pub fn crosses_tenants(reader: &dyn Reader, authority: &Authority) -> Result<bool, ReadError> {
     if is_related_to_foreign_authority(reader, authority)? {
         return Ok(true);

@@ -11,15 +11,16 @@ use crate::selector::Selector;
 use crate::state::Transition;
 use revoq_rows::{ReadError, Reader};
 
-/// The certificates that a denial may be meant for and would not reach. They are to be suspended before it is
-/// proposed. For a reactivation during a replay: the certificates that stay suspended.
+/// The certificates that a denial may be intended for but would not match. The caller must suspend them
+/// before it proposes the denial. For a reactivation during a replay, returns the certificates that stay
+/// suspended.
 pub fn precautions(reader: &dyn Reader, operation: &Operation) -> Result<Vec<Certificate>, ReadError> {
     let mut found = match operation {
         Operation::Transition { selector, transition: Transition::Reactivate, .. } => {
             return staying_suspended(reader, selector);
         }
         Operation::Transition { selector, .. } => possibly_selected(reader, selector)?,
-        // The number may be that of an intermediate above any of them.
+        // The serial number may belong to an intermediate above any incomplete certificate.
         Operation::RevokeSerial { serial, .. } => incomplete_certificates(reader, Some(&serial.tenant))?,
         _ => Vec::new(),
     };
@@ -69,8 +70,7 @@ fn possibly_selected(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Cer
             }
             _ => Vec::new(),
         },
-        // An issuing authority too: older audit entries do not always name the authority that issued a
-        // certificate.
+        // This includes issuing authorities: older audit entries do not always name a certificate's issuer.
         Selector::IssuedBefore { tenant, authority: Some(name), time }
             if is_replaying || query::authority(reader, tenant, name)?.is_some() =>
         {
@@ -94,7 +94,7 @@ fn not_filed_under(
 }
 
 /// Incomplete certificates whose devices may have received this label on first use. The audit text does not
-/// have it.
+/// record such labels.
 fn without_label(
     reader: &dyn Reader,
     tenant: &TenantName,

@@ -1,4 +1,4 @@
-//! Where a certificate that is about to be registered stands in the hierarchy.
+//! Locates a certificate in the CA hierarchy before it is registered.
 
 use std::collections::BTreeSet;
 
@@ -20,17 +20,17 @@ use super::intermediates::KnownIntermediates;
 /// The position of a leaf among the authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
-    /// The tenant's nearest authority above it.
+    /// The tenant's nearest authority above the leaf.
     pub authority: Option<AuthorityName>,
-    /// The intermediates on its path, and the tenant's other authorities above it.
+    /// The intermediates on the leaf's path, and the tenant's other authorities above it.
     pub registration: Registration,
-    /// Another tenant issued it or would register it on first use, or that cannot be ruled out.
-    /// Only a cluster administrator may take it from them.
+    /// Whether another tenant issued the leaf or would register it on first use, or this cannot be ruled out.
+    /// If so, only a cluster administrator may register it.
     pub crosses_tenants: bool,
 }
 
-/// Places a DER leaf in a tenant. `given` are the certificates that came with it; those not on its path are
-/// dropped, and missing ones are taken from the tenant's earlier registrations.
+/// Locates a DER leaf among a tenant's authorities. `given` are the certificates supplied with the leaf.
+/// Those not on its path are dropped, and missing ones are filled in from the tenant's earlier registrations.
 ///
 /// # Errors
 /// A refusal if the path is denied, or has an intermediate that may not sign certificates.
@@ -100,7 +100,7 @@ fn check_path(reader: &dyn Reader, tenant: &TenantName, chain: Chain) -> Result<
     Err(Refusal::precondition("this certificate", problem, "it would be rejected, so use another one").into())
 }
 
-/// The revoked and deleted authority whose place a new one takes, because it has the same name and key.
+/// The revoked and deleted authority that a new one replaces, because both have the same name and key.
 pub fn revoked_predecessor(
     reader: &dyn Reader,
     authority: &Authority,

@@ -15,16 +15,16 @@ use super::all_authorities;
 pub struct SerialIssuer {
     /// The tenant.
     pub tenant: TenantName,
-    /// DER of the Name.
+    /// The issuer name, in DER.
     pub name: Vec<u8>,
-    /// Its public key; empty if only the name was given.
+    /// The issuer's public key; empty if only the name was given.
     pub key: Vec<u8>,
 }
 
-/// The issuers that a name, or the issuer's DER certificate, can mean, in one tenant or in all.
+/// The issuers that match a name or a DER issuer certificate, in one tenant or in all.
 ///
-/// A name must be that of a trusted external authority. A certificate may also be directly below one.
-/// Authorities that issue here do not count, because all of their serial numbers are registered.
+/// A name must belong to a trusted external authority. A certificate may also be directly below one. This
+/// cluster's issuing authorities are excluded, because all their serial numbers are registered.
 pub fn serial_issuers(
     reader: &dyn Reader,
     scope: Option<&TenantName>,

@@ -20,6 +20,7 @@ pub enum Attachment {
     Tenant,
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Attachment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -5,8 +5,8 @@
 /// A wildcard at its start matches no topic that begins with `$` ([MQTT-4.7.2-1]).
 #[derive(Clone, Copy)]
 pub(super) struct Filter<'a> {
-    /// The levels that each of its topics has, with `/` between them; `+` matches any one. Never empty, but
-    /// for [`Filter::EVERYTHING`].
+    /// The levels that every matching topic starts with, separated by `/`; `+` matches any one level. Empty
+    /// only in [`SplitTopicFilter::EVERYTHING`].
     pub(super) levels: &'a [u8],
     /// Whether other levels may follow.
     pub(super) is_open: bool,
@@ -20,13 +20,14 @@ pub(super) struct Matched {
 }
 
 impl<'a> Filter<'a> {
-    /// Matches also the topics that begin with `$`, which no filter of MQTT does.
+    /// Matches every topic, including those that begin with `$`, which no MQTT filter can do.
     pub(super) const EVERYTHING: Filter<'static> = Filter { levels: b"", is_open: true };
 
-    /// From its text.
+    /// Splits a valid topic filter.
     pub(super) fn of(text: &'a [u8]) -> Filter<'a> {
         match text {
-            // No topic is empty, so these two have one level more than others that end in `#`.
+            // No topic is empty, so these two filters require one more level than other filters that end in
+            // `#`.
             b"#" => Filter { levels: b"+", is_open: true },
             b"/#" => Filter { levels: b"/+", is_open: true },
             _ => match text.strip_suffix(b"/#") {
@@ -63,7 +64,7 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Whether it matches the topic, after [`compare`](Filter::compare).
+    /// Whether the filter matches the topic, given the result of [`compare`](SplitTopicFilter::compare).
     pub(super) fn is_match(self, topic: &[u8], matched: Matched) -> bool {
         matched.levels == self.levels.len()
             && match topic.get(matched.topic) {
@@ -72,7 +73,7 @@ impl<'a> Filter<'a> {
             }
     }
 
-    /// Whether some topic matches both.
+    /// Whether some topic matches both filters.
     pub(super) fn overlaps(self, other: Filter<'_>) -> bool {
         if self.levels.is_empty() {
             return true;
@@ -92,7 +93,7 @@ impl<'a> Filter<'a> {
         }
     }
 
-    /// Whether it matches each topic that `inner` matches.
+    /// Whether this filter matches every topic that `inner` matches.
     pub(super) fn contains(self, inner: Filter<'_>) -> bool {
         if self.hides(inner) {
             return false;
@@ -112,7 +113,7 @@ impl<'a> Filter<'a> {
         self.levels.split(|&byte| byte == b'/')
     }
 
-    /// Whether the other's topics begin with `$`, and this one starts with a wildcard.
+    /// Whether this filter starts with a wildcard and the other with `$`, so that no topic matches both.
     fn hides(self, other: Filter<'_>) -> bool {
         self.levels.starts_with(b"+") && other.levels.starts_with(b"$")
     }

@@ -50,7 +50,7 @@ impl fmt::Display for PolicyWarning {
     }
 }
 
-/// The warnings for the text of a policy, at most one per statement. Text that is not a policy has none.
+/// The warnings for the text of a policy, at most one per statement. An invalid policy yields none.
 pub fn lint(text: &str) -> Vec<PolicyWarning> {
     let warning = |(line, mut statement): (usize, super::Statement)| {
         let (meant, literal) = intended(&statement.filter.as_ref()?.to_string());
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_caused_by_quotation_marks_says_so() {
+    fn an_error_caused_by_wrong_quotes_suggests_double_quotes() {
         for filter in ["'secret/#'", "“secret/+”", "'two words'"] {
             let error = text::parse(&format!("deny publish {filter}")).expect_err(filter);
             assert!(error.remedy.contains("straight double quotes"), "{error}");

@@ -1,23 +1,23 @@
 //! Policies: what a client may do.
 //!
 //! A [`Policy`] is a list of statements. An [`Attachment`] selects the clients that it applies to, and
-//! [`Policies`] orders the policies of a client. [`Rules`] are those statements with the client's values
-//! substituted. They authorize each CONNECT, PUBLISH and SUBSCRIBE.
+//! [`TenantPolicies`] orders the policies of a client. [`CompiledPolicyRules`] are those statements with the
+//! client's values substituted. They authorize each CONNECT, PUBLISH and SUBSCRIBE.
 //!
 //! # As text
 //!
-//! One statement a line:
+//! One statement per line:
 //!
 //! ```text
-//! # Devices talk below their own name.
+//! # Each device uses the topics under its own name.
 //! allow connect
 //! allow publish,subscribe devices/${device}/#
 //! deny publish "a topic with spaces/#" qos 1 retain yes
 //! ```
 //!
 //! - First `allow` or `deny`, then a comma-separated list of `connect`, `publish` and `subscribe` (any case).
-//! - Then a [topic filter](Pattern), unless `connect` stands alone. It stands between `"` if it holds white
-//!   space or begins with `"`; a `"` within is then written twice.
+//! - Then a [topic filter](Pattern), unless `connect` is the only action. Enclose the filter in `"` if it
+//!   contains white space or begins with `"`, and double any `"` inside it.
 //! - Then the conditions `qos 0`, `1` or `2` and `retain yes` or `no`, in any order; see [`Statement`].
 //! - `#` begins a comment at the start of a line, and at the start of any word after it except the topic
 //!   filter: there `#` is the filter that matches every topic.
@@ -25,7 +25,8 @@
 //! # Evaluation
 //!
 //! The first matching statement decides. If none matches, the request is denied, even for a client without a
-//! policy. Clients are unrestricted only in a tenant with no policies [in force](Policies::are_in_force).
+//! policy. Clients are unrestricted only in a tenant with no policies [in
+//! force](TenantPolicies::are_in_force).
 
 mod attachment;
 mod filter;
@@ -55,23 +56,23 @@ use crate::codec::numbered;
 use crate::limits::STATEMENTS_PER_POLICY_MAX;
 use crate::names::PolicyName;
 
-/// Statements under a name. `Display` prints them as text, without the name.
+/// A named list of statements. `Display` prints the statements without the name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
 pub struct Policy {
-    /// Its name.
+    /// The policy name.
     #[n(0)]
     pub name: PolicyName,
-    /// At least one, so that a client with a policy always has a statement.
+    /// Never empty, so that a client with a policy always has a statement.
     #[cbor(n(1), decode_with = "decode_statements")]
     statements: Vec<Statement>,
 }
 
 impl Policy {
-    /// From [text](self#as-text).
+    /// Parses a policy from [text](self#as-text).
     ///
     /// # Errors
-    /// Names the first line that is not a statement. Without any statement, or with more than
-    /// [`STATEMENTS_PER_POLICY_MAX`], it is no policy either.
+    /// Names the first invalid line. A policy without statements, or with more than
+    /// [`STATEMENTS_PER_POLICY_MAX`], is also invalid.
     pub fn parse(name: PolicyName, text: &str) -> Result<Policy, PolicyError> {
         Ok(Policy {
             name,
@@ -84,7 +85,7 @@ impl Policy {
         &self.statements
     }
 
-    /// Whether its first statement about CONNECT allows it.
+    /// Whether the policy's first `connect` statement is an allow.
     pub fn allows_connect(&self) -> bool {
         let first = self.statements.iter().find(|statement| statement.actions.contains(&Action::Connect));
         first.is_some_and(|statement| statement.effect == Effect::Allow)
@@ -95,7 +96,7 @@ fn decode_statements<C>(d: &mut Decoder<'_>, c: &mut C) -> Result<Vec<Statement>
     let statements: Vec<Statement> = d.decode_with(c)?;
     match statements.len() {
         1..=STATEMENTS_PER_POLICY_MAX => Ok(statements),
-        count => Err(decode::Error::message(format!("a policy of {count} statements"))),
+        count => Err(decode::Error::message(format!("a policy cannot have {count} statements"))),
     }
 }
 
@@ -109,8 +110,8 @@ pub struct Statement {
     pub actions: BTreeSet<Action>,
     /// The topics that the statement applies to; `None` for CONNECT alone.
     pub filter: Option<Pattern>,
-    /// An allow applies to this QoS and lower, a deny to this QoS and higher. For a SUBSCRIBE, the requested
-    /// QoS counts.
+    /// An allow applies to this QoS and lower, a deny to this QoS and higher. A SUBSCRIBE is evaluated by its
+    /// requested QoS.
     pub qos: Option<QoS>,
     /// Matches only messages with this RETAIN flag. Subscriptions have no such flag and always match.
     pub retain: Option<bool>,
@@ -166,7 +167,7 @@ impl<'b, C> Decode<'b, C> for Statement {
     fn decode(d: &mut Decoder<'b>, c: &mut C) -> Result<Self, decode::Error> {
         let Parts { effect, actions, filter, qos, retain } = Parts::decode(d, c)?;
         Statement::from_parts(effect, actions, filter, qos, retain)
-            .ok_or_else(|| decode::Error::message("a statement of parts that do not go together"))
+            .ok_or_else(|| decode::Error::message("the statement has inconsistent fields"))
     }
 }
 
@@ -180,10 +181,10 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// Both.
+    /// Both effects.
     pub const ALL: [Effect; 2] = [Effect::Allow, Effect::Deny];
 
-    /// The number in rows and on the wire.
+    /// The numeric code used in rows and on the wire.
     pub fn code(self) -> u8 {
         match self {
             Effect::Allow => 1,
@@ -191,12 +192,13 @@ impl Effect {
         }
     }
 
-    /// The effect of a number.
+    /// The effect with this numeric code.
     pub fn from_code(code: u8) -> Option<Effect> {
         Effect::ALL.into_iter().find(|effect| effect.code() == code)
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -211,19 +213,19 @@ numbered!(Effect, "effect");
 /// The operation that a client requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Action {
-    /// To begin a session.
+    /// Starting a session.
     Connect,
-    /// To send a message.
+    /// Publishing a message.
     Publish,
-    /// To be sent the messages of a topic filter.
+    /// Subscribing to a topic filter.
     Subscribe,
 }
 
 impl Action {
-    /// All.
+    /// All actions.
     pub const ALL: [Action; 3] = [Action::Connect, Action::Publish, Action::Subscribe];
 
-    /// The number in rows and on the wire.
+    /// The numeric code used in rows and on the wire.
     pub fn code(self) -> u8 {
         match self {
             Action::Connect => 1,
@@ -232,17 +234,18 @@ impl Action {
         }
     }
 
-    /// The action of a number.
+    /// The action with this numeric code.
     pub fn from_code(code: u8) -> Option<Action> {
         Action::ALL.into_iter().find(|action| action.code() == code)
     }
 
-    /// Whether it is about topics.
+    /// Whether the action involves a topic.
     pub fn has_topics(self) -> bool {
         self != Action::Connect
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -275,20 +278,21 @@ impl From<revoq_mqtt::QoS> for QoS {
 }
 
 impl QoS {
-    /// All.
+    /// All QoS levels.
     pub const ALL: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-    /// Its number in MQTT.
+    /// The QoS level as a number.
     pub fn code(self) -> u8 {
         self as u8
     }
 
-    /// The QoS of a number.
+    /// The QoS with this numeric code.
     pub fn from_code(code: u8) -> Option<QoS> {
         QoS::ALL.into_iter().find(|qos| qos.code() == code)
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for QoS {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.code())

@@ -13,7 +13,7 @@ use crate::names::{LabelKey, NameError};
 /// `pumps/pump-${label.site}/+`.
 ///
 /// The variables are `${device}`, `${client_id}`, `${username}`, `${tenant}`, `${label.NAME}`, `${cert.cn}`
-/// and `${cert.san.uri}`; [`Subject`] says what they are. `${` always begins one. It has at most
+/// and `${cert.san.uri}`; see [`Subject`]. `${` always begins a variable. A pattern has at most
 /// [`PATTERN_BYTES_MAX`] bytes.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Pattern(Vec<Part>);
@@ -57,7 +57,7 @@ impl Pattern {
         Some(filter)
     }
 
-    /// Whether it has a variable other than the names of device, client and tenant.
+    /// Whether the pattern uses a variable other than `${device}`, `${client_id}` and `${tenant}`.
     pub(super) fn needs_details(&self) -> bool {
         let is_name = |variable: &Variable| {
             matches!(variable, Variable::Device | Variable::ClientId | Variable::Tenant)
@@ -75,10 +75,10 @@ impl FromStr for Pattern {
             return Err(error("at most 1024 bytes"));
         }
         let (mut parts, mut rest) = (Vec::new(), text);
-        // The filter with a letter for each variable, which could hold a `/` in the name of a label.
+        // The filter with each variable replaced by a letter, because a label key may contain `/`.
         let mut plain = String::new();
         while let Some((before, after)) = rest.split_once("${") {
-            let (name, after) = after.split_once('}').ok_or_else(|| error("`}` ends what `${` begins"))?;
+            let (name, after) = after.split_once('}').ok_or_else(|| error("`${` has no closing `}`"))?;
             parts.extend(literal(before));
             parts.push(Part::Variable(name.parse()?));
             plain.extend([before, "v"]);
@@ -99,7 +99,7 @@ fn literal(text: &str) -> Option<Part> {
 const LOOKALIKES: [char; 8] =
     ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{200c}', '\u{200d}', '\u{2060}', '\u{feff}'];
 
-/// The rule that a topic filter without variables breaks.
+/// Validates a topic filter without variables. The error is the violated rule.
 fn check(filter: &str) -> Result<(), &'static str> {
     if filter.is_empty() {
         return Err("at least one character; `#` matches every topic");
@@ -108,12 +108,10 @@ fn check(filter: &str) -> Result<(), &'static str> {
         return Err("no control characters; `+` matches any level");
     }
     if filter.contains(LOOKALIKES) {
-        return Err(
-            "only plain spaces; it has a character that looks like one, or like nothing, and was perhaps pasted",
-        );
+        return Err("it contains a no-break space or zero-width character; retype it instead of pasting");
     }
     if filter.starts_with("$share/") || filter.starts_with("$queue/") {
-        return Err("without the share name: shared subscriptions are judged by the filter that follows it");
+        return Err("omit the share name: a shared subscription is authorized by the filter after it");
     }
     let last = filter.split('/').count() - 1;
     let is_legal = |(index, level)| match level {
@@ -124,7 +122,7 @@ fn check(filter: &str) -> Result<(), &'static str> {
     if filter.split('/').enumerate().all(is_legal) {
         return Ok(());
     }
-    Err("`+` and `#` stand alone between slashes, and `#` only at the end, as in a/+/b/#")
+    Err("`+` and `#` must each fill a whole level, and `#` must be last, as in a/+/b/#")
 }
 
 impl FromStr for Variable {
@@ -151,6 +149,7 @@ impl FromStr for Variable {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Variable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -165,6 +164,7 @@ impl fmt::Display for Variable {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|part| match part {

@@ -1,4 +1,4 @@
-//! The policies of a tenant, and which of them a client has.
+//! The policies of a tenant, and the selection of those that apply to a client.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// Adds a policy, in the place of one of the same name.
+    /// Adds a policy, replacing any with the same name.
     pub fn set(&mut self, policy: Policy) {
         self.policies.insert(policy.name.clone(), Arc::new(policy));
     }
 
-    /// Removes a policy that is not attached to anything any more.
+    /// Removes a policy. It must already be detached.
     pub fn remove(&mut self, name: &PolicyName) {
         self.policies.remove(name);
     }
@@ -43,7 +43,7 @@ impl Policies {
         }
     }
 
-    /// Adds a topic map, in the place of one for the same topics.
+    /// Adds a topic map, replacing any with the same client-side prefix.
     pub fn set_map(&mut self, map: TopicMap) {
         self.maps.insert(map.key().to_owned(), Arc::new(map));
     }
@@ -58,7 +58,7 @@ impl Policies {
         self.maps.values().rev().map(|map| &**map)
     }
 
-    /// Whether there is nothing in it.
+    /// Whether there are no policies, attachments or topic maps.
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty() && self.attached.is_empty() && self.maps.is_empty()
     }

@@ -15,22 +15,22 @@ use super::{Action, Effect, QoS, Statement, Subject};
 #[derive(Debug, Clone)]
 pub struct Rules {
     rules: Box<[Rule]>,
-    /// The levels of their topic filters, one after the other: together they take few cache lines.
+    /// The levels of all the rules' topic filters, stored contiguously so that they occupy few cache lines.
     levels: Box<[u8]>,
 }
 
-/// One statement.
+/// One compiled statement.
 #[derive(Debug, Clone)]
 struct Rule {
     effect: Effect,
     /// The [kinds](kind) of request that the rule applies to.
     kinds: u32,
-    /// The range of its [`Filter`] in [`Rules::levels`].
+    /// The range of its [`SplitTopicFilter`] in [`CompiledPolicyRules::levels`].
     levels: Range<usize>,
     is_open: bool,
-    /// How many bytes its levels have in common with those of the rule before it, ...
+    /// The length of the prefix that this rule's levels share with those of the previous rule.
     shared: usize,
-    /// ... and the next byte, if a topic must match it exactly.
+    /// The byte after the shared prefix, if a topic must match it exactly.
     next: Option<u8>,
 }
 
@@ -39,7 +39,7 @@ struct Rule {
 pub struct Decision {
     /// Whether the request is allowed.
     pub allowed: bool,
-    /// Which of the statements decided, counted from 0; `None`: none of them matched.
+    /// The index of the deciding statement; `None` if no statement matched.
     pub by: Option<usize>,
 }
 
@@ -49,8 +49,8 @@ fn kind(action: Action, qos: QoS, retain: bool) -> u32 {
 }
 
 impl Rules {
-    /// From the statements of a client's policies, in the order in which they are looked at; see
-    /// [`Policies::of`](super::Policies::of).
+    /// Compiles the statements of a client's policies, in evaluation order; see
+    /// [`TenantPolicies::of`](super::TenantPolicies::of).
     pub fn compile<'a>(statements: impl IntoIterator<Item = &'a Statement>, subject: &Subject<'_>) -> Rules {
         let (mut rules, mut levels) = (Vec::<Rule>::new(), Vec::new());
         for statement in statements {
@@ -69,13 +69,13 @@ impl Rules {
     /// Whether the client may publish such a message. The topic name is given as text or as its bytes.
     pub fn publish(&self, topic: impl AsRef<[u8]>, qos: QoS, retain: bool) -> Decision {
         let (topic, kind) = (topic.as_ref(), kind(Action::Publish, qos, retain));
-        // Many filters begin alike, for instance with the device's name. So each is compared only from where
-        // the one compared before it failed: `matched` is how far that one got, and `shared` how many bytes
-        // both have in common.
+        // Many filters share a prefix, such as the device name, so each comparison resumes where the previous
+        // one failed. `matched` is how far the previous comparison got, and `shared` is the length of the
+        // prefix that the two filters share.
         let (mut matched, mut shared) = (Matched::default(), 0);
         self.first(|rule| {
             shared = rule.shared.min(shared);
-            // With more in common it fails at the same byte.
+            // If the shared prefix extends past the previous mismatch, this filter fails at the same byte.
             if rule.kinds & kind == 0 || shared > matched.levels {
                 return false;
             }
@@ -122,7 +122,8 @@ impl Rules {
 }
 
 impl Rule {
-    /// Appends its levels to those of the others, of which `before` are the last.
+    /// Compiles a statement and appends its levels to `levels`. `before` is the range of the previous rule's
+    /// levels.
     fn of(statement: &Statement, subject: &Subject<'_>, before: Range<usize>, levels: &mut Vec<u8>) -> Rule {
         let effect = statement.effect;
         let resolved = statement.filter.as_ref().map(|pattern| pattern.resolve(subject));

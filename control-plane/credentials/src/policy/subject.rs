@@ -6,32 +6,32 @@ use crate::names::Labels;
 /// The values that one client has for the variables of a [`Pattern`](super::Pattern).
 #[derive(Debug, Clone, Copy)]
 pub struct Subject<'a> {
-    /// `${device}`: the name of its device.
+    /// `${device}`: the device name.
     pub device: Value<'a>,
-    /// `${client_id}`: its client identifier.
+    /// `${client_id}`: the client identifier.
     pub client_id: Value<'a>,
-    /// `${username}`: the User Name of its CONNECT.
+    /// `${username}`: the User Name in CONNECT.
     pub username: Value<'a>,
-    /// `${tenant}`: the name of its tenant.
+    /// `${tenant}`: the tenant name.
     pub tenant: Value<'a>,
-    /// `${label.NAME}`: the labels of its device.
+    /// `${label.NAME}`: the device's labels.
     pub labels: &'a Labels,
-    /// `${cert.cn}`: the common name in its certificate.
+    /// `${cert.cn}`: the common name in the client certificate.
     pub certificate_name: Value<'a>,
-    /// `${cert.san.uri}`: the URI among the alternative names in its certificate. One with `/` cannot be part
-    /// of a level; `urn:uuid:…` has none.
+    /// `${cert.san.uri}`: the URI among the client certificate's subject alternative names. A URI that
+    /// contains `/` cannot be part of a topic level; `urn:uuid:…` can.
     pub certificate_uri: Value<'a>,
 }
 
 /// The value of a variable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Value<'a> {
-    /// This text.
+    /// The variable has this value.
     Known(&'a str),
-    /// There is none.
+    /// The variable has no value.
     #[default]
     Unset,
-    /// There is one that must not get into topics, such as a token that a client sends as its username.
+    /// The value must not appear in topics, such as a token that a client sends as its username.
     Secret,
 }
 
@@ -41,7 +41,7 @@ impl<'a> From<Option<&'a str>> for Value<'a> {
     }
 }
 
-/// Nothing is known.
+/// All variables are unset.
 impl Default for Subject<'_> {
     fn default() -> Self {
         const NO_LABELS: &Labels = &Labels::new();
@@ -58,8 +58,8 @@ impl Default for Subject<'_> {
 }
 
 impl Subject<'_> {
-    /// The value of a variable, if it can be part of one level: anything else could reach topics that the
-    /// filter does not mean.
+    /// The value of a variable, if it is valid within one topic level. Any other value could make the filter
+    /// match unintended topics.
     pub(super) fn level(&self, variable: &Variable) -> Option<&str> {
         let value = match variable {
             Variable::Device => self.device,

@@ -1,4 +1,4 @@
-//! Statements as text, one a line.
+//! The text format of policies: one statement per line.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,19 +8,19 @@ use super::{Action, Effect, Pattern, Policy, QoS, Statement};
 use crate::limits::STATEMENTS_PER_POLICY_MAX;
 use crate::names::shorten;
 
-/// A line that is not a statement.
+/// A syntax error in a policy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, at {found}: {remedy}")]
 pub struct PolicyError {
-    /// Which line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// The offending text, in backticks; `its end` if something is missing.
+    /// The offending text in backticks, or `end of line` if something is missing.
     pub found: String,
     /// The expected syntax.
     pub remedy: String,
 }
 
-/// From 1 to [`STATEMENTS_PER_POLICY_MAX`] statements, each with its line number.
+/// Parses 1 to [`STATEMENTS_PER_POLICY_MAX`] statements, and returns each with its line number.
 pub(super) fn parse(text: &str) -> Result<Vec<(usize, Statement)>, PolicyError> {
     // Some editors begin a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
@@ -30,7 +30,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<(usize, Statement)>, PolicyError> 
         line = Line { number, rest };
         let Some(effect) = line.word() else { continue };
         if statements.len() == STATEMENTS_PER_POLICY_MAX {
-            return Err(line.error(effect, "a policy has at most 100 statements; put the rest into another"));
+            return Err(line.error(effect, "a policy has at most 100 statements; split it into several"));
         }
         statements.push((number, statement(effect, &mut line)?));
     }
@@ -40,7 +40,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<(usize, Statement)>, PolicyError> 
     Ok(statements)
 }
 
-/// The statement that begins with the word `effect`.
+/// Parses the statement that begins with the word `effect`.
 fn statement(effect: &str, line: &mut Line<'_>) -> Result<Statement, PolicyError> {
     let effect =
         keyword(effect, &Effect::ALL).ok_or_else(|| line.error(effect, "begin with allow or deny"))?;
@@ -66,9 +66,9 @@ fn statement(effect: &str, line: &mut Line<'_>) -> Result<Statement, PolicyError
     Ok(Statement { effect, actions, filter, qos, retain })
 }
 
-/// Actions with commas between them, and perhaps white space after the commas.
+/// Parses a comma-separated list of actions. White space may follow a comma.
 fn actions(line: &mut Line<'_>) -> Result<BTreeSet<Action>, PolicyError> {
-    let remedy = "give connect, publish or subscribe, or several with commas between them";
+    let remedy = "give connect, publish or subscribe, or a comma-separated list of them";
     let mut actions = BTreeSet::new();
     loop {
         let word = line.word().ok_or_else(|| line.ended(remedy))?;
@@ -95,7 +95,7 @@ fn filter(line: &mut Line<'_>) -> Result<Pattern, PolicyError> {
     })
 }
 
-/// The text up to the closing `"`, where `""` stands for a `"` within.
+/// Reads up to the closing `"`. Inside the quotes, `""` is an escaped `"`.
 fn quoted<'a>(mut rest: &'a str, line: &mut Line<'a>) -> Result<String, PolicyError> {
     let mut text = String::new();
     loop {
@@ -111,7 +111,7 @@ fn quoted<'a>(mut rest: &'a str, line: &mut Line<'a>) -> Result<String, PolicyEr
         rest = more;
     }
     if line.rest.starts_with(|first: char| !first.is_whitespace()) {
-        let remedy = "leave a space after the topic filter; a quotation mark within it is written twice";
+        let remedy = "leave a space after the topic filter; double any quotation mark inside it";
         return Err(line.error(line.rest, remedy));
     }
     Ok(text)
@@ -126,8 +126,8 @@ fn conditions(line: &mut Line<'_>, is_publish: bool) -> Result<(Option<QoS>, Opt
         } else if retain.is_none() && is_publish && word.eq_ignore_ascii_case("retain") {
             retain = Some(line.value(yes_or_no, "give yes or no after retain")?);
         } else {
-            let remedy = "after the topic filter may follow qos and, with publish, retain, each once; a topic \
-                          filter with spaces stands between quotation marks";
+            let remedy = "after the topic filter, only qos and (for publish) retain are allowed, once each; \
+                          put a topic filter with spaces in double quotes";
             return Err(line.error(word, remedy));
         }
     }
@@ -150,7 +150,7 @@ struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// The next word; `None` at the end of the line, and where a comment begins.
+    /// The next word; `None` at the end of the line or the start of a comment.
     fn word(&mut self) -> Option<&'a str> {
         if self.rest.trim_start().starts_with('#') {
             self.rest = "";
@@ -158,7 +158,7 @@ impl<'a> Line<'a> {
         self.word_or_hash()
     }
 
-    /// The next word, where `#` does not begin a comment.
+    /// The next word, without treating `#` as the start of a comment.
     fn word_or_hash(&mut self) -> Option<&'a str> {
         let rest = self.rest.trim_start();
         let (word, rest) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
@@ -166,7 +166,7 @@ impl<'a> Line<'a> {
         (!word.is_empty()).then_some(word)
     }
 
-    /// The next word as a value.
+    /// Parses the next word as a value.
     fn value<T>(&mut self, parse: fn(&str) -> Option<T>, remedy: &str) -> Result<T, PolicyError> {
         let word = self.word().ok_or_else(|| self.ended(remedy))?;
         parse(word).ok_or_else(|| self.error(word, remedy))
@@ -177,17 +177,18 @@ impl<'a> Line<'a> {
     }
 
     fn ended(&self, remedy: &str) -> PolicyError {
-        PolicyError { line: self.number, found: "its end".to_owned(), remedy: remedy.to_owned() }
+        PolicyError { line: self.number, found: "end of line".to_owned(), remedy: remedy.to_owned() }
     }
 }
 
-/// The text that [`Policy::parse`] takes, without comments.
+/// Prints the format that [`Policy::parse`] accepts, without comments.
 impl fmt::Display for Policy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.statements.iter().try_for_each(|statement| writeln!(f, "{statement}"))
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Statement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let actions: Vec<String> = self.actions.iter().map(ToString::to_string).collect();

@@ -18,26 +18,26 @@ pub struct TopicMap {
 }
 
 impl TopicMap {
-    /// From two topic filters that end in `/#` and have no other wildcard. Only the second may have
-    /// variables.
+    /// Creates a map from the client-side filter `theirs` to the mapped filter `ours`. Both must end in `/#`
+    /// and contain no other wildcard. Only `ours` may contain variables.
     ///
     /// # Errors
     /// Names the invalid filter.
     pub fn new(theirs: &str, ours: &str) -> Result<TopicMap, NameError> {
         let error = |text, rule| NameError::new("topic filter", text, rule);
         let levels =
-            |text| levels(text).ok_or_else(|| error(text, "it ends in /#, and has no other wildcard"));
+            |text| levels(text).ok_or_else(|| error(text, "it must end in /# and have no other wildcard"));
         let plain: Pattern = levels(theirs)?.parse()?;
         if theirs.contains("${") || theirs.starts_with('$') {
-            return Err(error(theirs, "without variables: all clients call it so; `$` does not begin it"));
+            return Err(error(theirs, "the client-side filter cannot have variables or begin with `$`"));
         }
         if ours.starts_with("$SYS") {
-            return Err(error(ours, "what is under $SYS is the node's own"));
+            return Err(error(ours, "topics under $SYS are reserved for the broker"));
         }
         Ok(TopicMap { theirs: plain.to_string(), ours: levels(ours)?.parse()? })
     }
 
-    /// The levels that it means, without `/#`: no other map of the tenant has the same.
+    /// The client-side prefix, without `/#`. It is unique within the tenant.
     pub fn key(&self) -> &str {
         &self.theirs
     }
@@ -52,7 +52,7 @@ impl TopicMap {
         format!("{}/#", self.ours)
     }
 
-    /// For one client.
+    /// Substitutes one client's values.
     pub fn resolve(&self, subject: &Subject<'_>) -> ClientMap {
         ClientMap { theirs: self.theirs.clone(), ours: self.ours.resolve(subject) }
     }

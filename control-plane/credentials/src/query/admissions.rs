@@ -26,7 +26,7 @@ pub struct Admissions<'a> {
 }
 
 impl<'a> Admissions<'a> {
-    /// Starts with the settings and no tenant.
+    /// Creates an evaluator with the settings loaded, but no tenant yet.
     pub fn new(reader: &'a dyn Reader) -> Result<Admissions<'a>, ReadError> {
         let mut view = View::new();
         view.change(&Change::Horizon(horizon(reader)?));

@@ -1,4 +1,4 @@
-//! Reads of certificates.
+//! Certificate queries.
 
 use crate::features::Feature;
 use crate::held::Held;
@@ -20,7 +20,7 @@ use super::{is_in_use, registration, restored, row};
 pub struct CertificateFilter {
     /// Only certificates of this device.
     pub device: Option<DeviceName>,
-    /// Below an authority.
+    /// Only certificates below this authority.
     pub authority: Option<AuthorityName>,
     /// Only certificates whose own state is this.
     pub state: Option<State>,
@@ -29,25 +29,25 @@ pub struct CertificateFilter {
 /// The states that determine the verdict on a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standing {
-    /// Its own status.
+    /// The certificate's own status.
     pub certificate: Status,
     /// The device's status; `None` if the device is deleted.
     pub device: Option<Status>,
-    /// Its authority, those deleted included; `None` for a registered leaf.
+    /// The certificate's authority, even if it is deleted; `None` for a registered leaf without one.
     pub authority: Option<Authority>,
     /// The tenant's status; `None` if the tenant does not exist.
     pub tenant: Option<Status>,
 }
 
 impl Standing {
-    /// The worst of the certificate, device and tenant states.
+    /// The most severe of the certificate, device and tenant states.
     pub fn worst(&self) -> State {
         let state = |status: Option<Status>| status.map_or(State::Deleted, |status| status.state);
         effective(effective(self.certificate.state, state(self.device)), state(self.tenant))
     }
 }
 
-/// The effective state of a certificate: the worse of its own state and a denial from above.
+/// The effective state of a credential: the more severe of its own state and an inherited denial.
 pub fn effective(own: State, above: State) -> State {
     if above.is_denied() { own.max(above) } else { own }
 }
@@ -57,7 +57,7 @@ pub fn certificate_by_id(reader: &dyn Reader, id: &CertificateId) -> Result<Opti
     row(reader, &keys::certificate(id))?.map(|certificate| with_der(reader, certificate)).transpose()
 }
 
-/// The certificate with this fingerprint; as [`certificate_by_id`].
+/// Like [`certificate_by_id`], but by fingerprint.
 pub fn certificate_by_fingerprint(
     reader: &dyn Reader,
     fingerprint: &Fingerprint,
@@ -65,7 +65,7 @@ pub fn certificate_by_fingerprint(
     row_by_fingerprint(reader, fingerprint)?.map(|certificate| with_der(reader, certificate)).transpose()
 }
 
-/// The certificates of this issuer and serial number; as [`certificate_by_id`].
+/// Like [`certificate_by_id`], but by issuer and serial number.
 pub fn certificates_by_serial(
     reader: &dyn Reader,
     issuer: &Issuer,
@@ -85,7 +85,7 @@ pub fn certificates_of_device(
     rows.into_iter().map(|certificate| with_der(reader, certificate)).collect()
 }
 
-/// The certificates of a tenant, those deleted left out.
+/// A page of a tenant's certificates, excluding deleted ones.
 pub fn list_certificates(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -111,12 +111,12 @@ pub fn list_certificates(
     })
 }
 
-/// How certificates are found by an issuer.
+/// Which issuer a certificate search matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IssuedBy {
-    /// It is their own issuer.
+    /// The issuer of the certificate itself.
     Itself,
-    /// It is the issuer of a certificate that was given with them when they were registered.
+    /// The issuer of an intermediate that was registered with the certificate.
     Companion,
 }
 
@@ -136,8 +136,7 @@ pub fn certificates_of_issuer(
     page::list(reader, prefix, size, token, |key, _| row_by_id(reader, &id_behind(key)?).map(Some))
 }
 
-/// Whether the rule of its authority registered a certificate suspended, and nobody has changed its state
-/// since.
+/// Whether a first-use rule registered the certificate as suspended, and its state has not changed since.
 pub fn awaits_approval(reader: &dyn Reader, certificate: &Certificate) -> Result<bool, ReadError> {
     if certificate.status.state != State::Suspended {
         return Ok(false);
@@ -175,12 +174,12 @@ fn with_der(reader: &dyn Reader, mut certificate: Certificate) -> Result<Certifi
     Ok(certificate)
 }
 
-/// Empty if the certificate is gone, or was restored without it.
+/// A certificate's DER. Empty if the certificate no longer exists, or was restored without its DER.
 pub(crate) fn certificate_der(reader: &dyn Reader, id: &CertificateId) -> Result<Vec<u8>, ReadError> {
     Ok(reader.get(&keys::certificate_der(id))?.unwrap_or_default())
 }
 
-/// A page of the certificates that an index names and that are not deleted, without their DER.
+/// A page of the certificates in an index, excluding deleted ones, without their DER.
 pub(crate) fn indexed(
     reader: &dyn Reader,
     prefix: Vec<u8>,
@@ -195,7 +194,7 @@ pub(crate) fn indexed(
 /// The row that an index entry refers to. A missing row means that the store is inconsistent.
 pub(crate) fn row_by_id(reader: &dyn Reader, id: &CertificateId) -> Result<Certificate, ReadError> {
     row(reader, &keys::certificate(id))?
-        .ok_or_else(|| ReadError(format!("an index names certificate {id}, which is not there")))
+        .ok_or_else(|| ReadError(format!("an index refers to missing certificate {id}")))
 }
 
 /// The certificate with this fingerprint, without its DER.
@@ -240,7 +239,7 @@ pub(super) fn rows_of_device(
     rows_of_index(reader, revoq_rows::prefix(keys::of_device(tenant, device)), most)
 }
 
-/// The certificates that the entries of an index name, at most `limit`.
+/// The certificates in a range of an index, at most `limit`.
 pub(crate) fn rows_of_index(
     reader: &dyn Reader,
     (from, to): (Vec<u8>, Vec<u8>),
@@ -250,7 +249,7 @@ pub(crate) fn rows_of_index(
     entries.iter().map(|(key, _)| row_by_id(reader, &id_behind(key)?)).collect()
 }
 
-/// The id at the end of an index's key.
+/// The certificate id at the end of an index key.
 pub(crate) fn id_behind(key: &[u8]) -> Result<CertificateId, ReadError> {
     let id = key.last_chunk().ok_or_else(|| ReadError(format!("key {} has no id", key.escape_ascii())))?;
     Ok(CertificateId(*id))

@@ -1,7 +1,8 @@
-//! Reads over the rows. All are of one consistent state: that of the reader.
+//! Queries over the rows. All queries through one reader see the same consistent state.
 //!
-//! Lists come in pages of at most [`PAGE_SIZE_MAX`]; a page token is where the next page begins, so that rows
-//! which are added or removed meanwhile neither repeat nor hide others.
+//! Lists are returned in pages of at most [`PAGE_SIZE_MAX`] rows. A page token is the key after which the
+//! next page begins, so concurrent insertions and deletions do not cause other rows to be repeated or
+//! skipped.
 
 mod admissions;
 mod certificates;
@@ -66,9 +67,9 @@ pub use tokens::{TokenFilter, list_tokens, token, token_by_id, tokens_of_device}
 pub(crate) use upkeep::{Repair, horizon, repair};
 pub use upkeep::{is_linked, is_migrated, needs_repair, next_to_link};
 
-/// How many rows there are, those deleted not counted.
+/// The cluster's row counts, excluding deleted objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct Counts {
     #[n(0)]
     pub tenants: u64,
@@ -78,7 +79,7 @@ pub struct Counts {
     pub devices: u64,
     #[n(3)]
     pub certificates: u64,
-    /// The denied set.
+    /// The size of the denied set.
     #[n(4)]
     pub denied: u64,
     #[n(5)]
@@ -87,7 +88,7 @@ pub struct Counts {
     pub administrators: u64,
     #[n(7)]
     pub join_tokens: u64,
-    /// The highest number that was given to a node.
+    /// The highest node id assigned so far.
     #[n(8)]
     pub last_node: NodeId,
     /// Absent from rows written before passwords were supported.
@@ -95,9 +96,9 @@ pub struct Counts {
     pub passwords: u64,
 }
 
-/// How many rows a tenant has, those deleted not counted.
+/// A tenant's row counts, excluding deleted objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub struct TenantCounts {
     #[n(0)]
     pub authorities: u64,
@@ -113,15 +114,15 @@ pub struct TenantCounts {
 /// The number and hash of the last audit entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct AuditHead {
-    /// Its number.
+    /// The entry number.
     #[n(0)]
     pub number: u64,
-    /// Its hash.
+    /// The entry's hash.
     #[cbor(n(1), with = "minicbor::bytes")]
     pub hash: [u8; 32],
 }
 
-/// The credential with this fingerprint, of whatever kind.
+/// The credential of any kind with this fingerprint.
 pub(crate) fn held_by_fingerprint(
     reader: &dyn Reader,
     fingerprint: &Fingerprint,
@@ -140,6 +141,7 @@ pub fn answered(reader: &dyn Reader, once: &Once, time: Millis) -> Result<Option
     let answered: Option<Answered> = row(reader, &keys::request(&once.key))?;
     let Some(answered) = answered.filter(|answered| time < answered.until) else { return Ok(None) };
     if answered.request != once.request {
+        // This text is frozen because `apply` writes it to the audit log.
         let remedy = "give each request a key of its own";
         return Err(
             Refusal::precondition("the idempotency key", "was that of another request", remedy).into()
@@ -148,7 +150,7 @@ pub fn answered(reader: &dyn Reader, once: &Once, time: Millis) -> Result<Option
     Ok(Some(answered.outcome))
 }
 
-/// How many requests there are whose outcome is kept.
+/// The number of stored request outcomes.
 pub(crate) fn requests_kept(reader: &dyn Reader) -> Result<u64, ReadError> {
     Ok(row(reader, &keys::requests_kept())?.unwrap_or_default())
 }
@@ -160,7 +162,7 @@ pub(crate) fn row<T: for<'b> Decode<'b, ()>>(
     reader.get(key)?.map(|bytes| decode_row(key, &bytes)).transpose()
 }
 
-/// The rows of a range, decoded.
+/// Decodes at most `limit` rows under a prefix.
 fn rows<T: for<'b> Decode<'b, ()>>(
     reader: &dyn Reader,
     prefix: Vec<u8>,
@@ -175,17 +177,17 @@ pub fn cluster(reader: &dyn Reader) -> Result<Option<Cluster>, ReadError> {
     row(reader, &keys::cluster())
 }
 
-/// How many rows there are.
+/// The cluster's row counts.
 pub fn counts(reader: &dyn Reader) -> Result<Counts, ReadError> {
     Ok(row(reader, &keys::counts())?.unwrap_or_default())
 }
 
-/// How many rows a tenant has.
+/// A tenant's row counts.
 pub fn tenant_counts(reader: &dyn Reader, name: &TenantName) -> Result<TenantCounts, ReadError> {
     Ok(row(reader, &keys::tenant_counts(name))?.unwrap_or_default())
 }
 
-/// How many certificates of an authority there are, those deleted not counted.
+/// The number of an authority's certificates, excluding deleted ones.
 pub fn authority_count(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -222,7 +224,7 @@ pub fn authority(
     Ok(authority.filter(|authority| authority.status.state != State::Deleted))
 }
 
-/// The authority with this certificate, of whatever tenant.
+/// The authority with this certificate fingerprint, in any tenant.
 pub fn authority_by_fingerprint(
     reader: &dyn Reader,
     fingerprint: &Fingerprint,
@@ -271,7 +273,7 @@ pub(crate) fn device_status(
     Ok(device(reader, tenant, name)?.map_or(Status::ACTIVE, |device| device.status))
 }
 
-/// A device.
+/// Looks up a device.
 pub fn device(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -310,7 +312,7 @@ pub fn devices_named(
     rows(reader, keys::devices_named(tenant, beginning), limit)
 }
 
-/// The value in force of a setting; `None` where there is no such setting.
+/// The effective value of a setting; `None` if the key is unknown.
 pub fn setting(reader: &dyn Reader, key: &str) -> Result<Option<String>, ReadError> {
     let Some(definition) = settings::definitions().iter().find(|definition| definition.key == key) else {
         return Ok(None);
@@ -318,7 +320,7 @@ pub fn setting(reader: &dyn Reader, key: &str) -> Result<Option<String>, ReadErr
     Ok(Some(row(reader, &keys::setting(key))?.unwrap_or_else(|| definition.unset.to_owned())))
 }
 
-/// The settings in force.
+/// The effective settings.
 pub fn settings(reader: &dyn Reader) -> Result<Settings, ReadError> {
     let mut settings = Settings::default();
     for definition in settings::definitions() {
@@ -331,12 +333,12 @@ pub fn settings(reader: &dyn Reader) -> Result<Settings, ReadError> {
     Ok(settings)
 }
 
-/// A node.
+/// Looks up a node.
 pub fn node(reader: &dyn Reader, id: NodeId) -> Result<Option<Node>, ReadError> {
     row(reader, &keys::node(id))
 }
 
-/// All nodes, by number; a limit bounds how many there are.
+/// All nodes, ordered by id. A limit bounds their number.
 pub fn nodes(reader: &dyn Reader) -> Result<Vec<Node>, ReadError> {
     rows(reader, keys::table(keys::NODES), usize::MAX)
 }
@@ -396,7 +398,7 @@ pub fn registration(
     row(reader, &keys::registration(certificate))
 }
 
-/// Whether a command has put a feature in use.
+/// Whether a feature is in use.
 pub fn is_in_use(reader: &dyn Reader, feature: Feature) -> Result<bool, ReadError> {
     Ok(reader.get(&keys::feature(feature.name()))?.is_some())
 }
@@ -407,7 +409,7 @@ pub fn features(reader: &dyn Reader) -> Result<Vec<String>, ReadError> {
     let name = |(key, _): (Vec<u8>, Vec<u8>)| {
         let name = key[keys::FEATURES.len()..].strip_suffix(&[0]).map(<[u8]>::to_vec);
         let name = name.and_then(|name| String::from_utf8(name).ok());
-        name.ok_or_else(|| ReadError(format!("key {} names no feature", key.escape_ascii())))
+        name.ok_or_else(|| ReadError(format!("key {} has no valid feature name", key.escape_ascii())))
     };
     reader.scan(&from, &to, usize::MAX)?.into_iter().map(name).collect()
 }
@@ -432,17 +434,17 @@ pub fn join_token(reader: &dyn Reader, hash: &[u8; 32]) -> Result<Option<JoinTok
     row(reader, &keys::join_token(hash))
 }
 
-/// All join tokens, for a comparison in constant time.
+/// All join tokens, so that the caller can compare them in constant time.
 pub fn join_tokens(reader: &dyn Reader) -> Result<Vec<JoinToken>, ReadError> {
     rows(reader, keys::table(keys::JOIN_TOKENS), usize::try_from(JOIN_TOKENS_MAX).unwrap_or(usize::MAX))
 }
 
-/// The keys of TLS session tickets.
+/// The TLS session ticket keys.
 pub fn ticket_keys(reader: &dyn Reader) -> Result<Option<SealedTicketKeys>, ReadError> {
     row(reader, &keys::ticket_keys())
 }
 
-/// Why a certificate is denied by itself or its device.
+/// The denial of a credential, caused by its own state or its device's.
 pub fn denied(reader: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<Denial>, ReadError> {
     row(reader, &keys::denied(fingerprint))
 }

@@ -1,4 +1,4 @@
-//! Pages of lists.
+//! Pagination.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,16 +8,16 @@ use crate::limits::{PAGE_SIZE_MAX, count};
 use crate::names::NameError;
 use revoq_rows::{ReadError, Reader};
 
-/// Rows that a page looks at, for each row that it may hold, before it ends early: a filter that matches
-/// little costs many short calls rather than one long one.
+/// The maximum number of page-sized batches that are scanned to fill one page. A filter that matches few rows
+/// then causes many short calls rather than one long one.
 const LOOK_FACTOR: usize = count!(20, model: 2);
 
-/// A part of a list.
+/// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page<T> {
-    /// May be fewer than asked for, or none, although more follow.
+    /// The items. A page may be short or empty even if more pages follow.
     pub items: Vec<T>,
-    /// Where the next page begins; `None`: this was the last.
+    /// The token for the next page; `None` on the last page.
     pub next: Option<PageToken>,
 }
 
@@ -25,7 +25,7 @@ impl<T> Page<T> {
     /// Maps each item with a fallible function.
     ///
     /// # Errors
-    /// The first error that `turn` returns.
+    /// The first error that the function returns.
     pub fn try_map<U, E>(self, turn: impl FnMut(T) -> Result<U, E>) -> Result<Page<U>, E> {
         Ok(Page { items: self.items.into_iter().map(turn).collect::<Result<_, _>>()?, next: self.next })
     }
@@ -49,7 +49,7 @@ impl FromStr for PageToken {
             NameError::new(
                 "page token",
                 text,
-                "the next_page_token of the page before, or empty for the first",
+                "the next_page_token of the previous page, or empty for the first page",
             )
         })
     }

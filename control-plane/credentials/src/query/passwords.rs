@@ -11,7 +11,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 use super::page::{self, Page, PageToken};
 use super::row;
 
-/// Which passwords a list holds.
+/// Filters a list of passwords.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PasswordFilter {
     /// Only passwords of this device.
@@ -72,5 +72,5 @@ pub fn list_passwords(
 fn named(reader: &dyn Reader, tenant: &TenantName, key: &[u8], bytes: &[u8]) -> Result<Password, ReadError> {
     let username: Username = decode_row(key, bytes)?;
     password(reader, tenant, &username)?
-        .ok_or_else(|| ReadError(format!("an index names password {tenant}/{username}, which is not there")))
+        .ok_or_else(|| ReadError(format!("an index refers to missing password {tenant}/{username}")))
 }

@@ -1,4 +1,4 @@
-//! Reads of policies.
+//! Policy queries.
 
 use crate::keys;
 use crate::limits::{POLICIES_PER_TENANT_MAX, TOPIC_MAPS_PER_TENANT_MAX};
@@ -9,7 +9,7 @@ use revoq_rows::{ReadError, Reader, decode_row};
 use super::page::{self, Page, PageToken};
 use super::{row, rows};
 
-/// A policy.
+/// Looks up a policy.
 pub fn policy(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -48,7 +48,7 @@ pub fn list_attachments(
     })
 }
 
-/// The policies that have an attachment, by name.
+/// The names of the policies with this attachment, sorted.
 pub fn attached(
     reader: &dyn Reader,
     tenant: &TenantName,
@@ -59,7 +59,7 @@ pub fn attached(
     Ok(found.into_iter().map(|(_, policy)| policy).collect())
 }
 
-/// How many attachments the policies of a tenant have.
+/// The number of policy attachments in a tenant.
 pub fn attachment_count(reader: &dyn Reader, tenant: &TenantName) -> Result<u64, ReadError> {
     Ok(row(reader, &keys::attachment_count(tenant))?.unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Resolves selectors.
+//! Resolves selectors. The refusals here are frozen because `apply` writes them to the audit log.
 
 use crate::held::Held;
 use crate::ids::Fingerprint;
@@ -19,7 +19,7 @@ use super::{authority, device, row, tenant};
 /// The objects that a selector matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
-    /// Credentials; of a device, with the device.
+    /// Individual credentials, or a device with its credentials.
     Credentials {
         /// The device, if the selector names one.
         device: Option<Box<Device>>,
@@ -67,7 +67,7 @@ pub(crate) fn expect_found<T>(found: Option<T>, what: &str, value: &str) -> Resu
     found.ok_or_else(|| Refusal::not_found(what, value))
 }
 
-/// The credentials that a selector names. At least one.
+/// The credentials that a selector matches. Refuses a selector that matches none, or too many.
 fn credentials(reader: &dyn Reader, selector: &Selector) -> Result<Vec<Held>, Error> {
     let found = find(reader, selector)?;
     if found.is_empty() {
@@ -115,7 +115,7 @@ fn held(certificates: Vec<Certificate>) -> impl Iterator<Item = Held> {
     certificates.into_iter().map(|certificate| Held::Certificate(Box::new(certificate)))
 }
 
-/// The credentials of a device: certificates, passwords, tokens; limits bound their number.
+/// The certificates, passwords and tokens of a device. Limits bound their number.
 fn held_by(reader: &dyn Reader, tenant: &TenantName, device: &DeviceName) -> Result<Vec<Held>, ReadError> {
     let certificates = rows_of_device(reader, tenant, device)?;
     let passwords = passwords_of_device(reader, tenant, device)?;

@@ -82,9 +82,9 @@ impl Table {
     }
 }
 
-/// A part of the snapshot: about `limit` changes, and where the next part begins (`None`: this was the last).
-/// The first part, that of cursor `None`, has the settings, ticket keys, peers and drained nodes besides. All
-/// parts are to be read from one reader.
+/// Returns one part of the snapshot, with about `limit` changes, and the cursor for the next part (`None`
+/// after the last). Pass `None` for the first part, which also contains the settings, horizon, ticket keys,
+/// peers and drain requests. All parts must be read from the same reader.
 pub fn snapshot(
     reader: &dyn Reader,
     cursor: Option<SnapshotCursor>,
@@ -122,8 +122,8 @@ fn unpaged(reader: &dyn Reader) -> Result<Vec<Change>, ReadError> {
     let peers = nodes.iter().filter_map(Peer::of).map(Change::Peer);
     let drained = drained(reader)?.into_iter().map(Change::Drained);
     let ticket_keys = ticket_keys(reader)?.map(Change::TicketKeys);
-    // Broker nodes that do not know this change never get it: the horizon moves only once its feature is in
-    // use.
+    // Broker nodes that do not support this change never receive it: the horizon moves only once its feature
+    // is in use.
     let horizon = Some(horizon(reader)?).filter(|time| *time > Millis(0)).map(Change::Horizon);
     Ok(settings.chain(horizon).chain(ticket_keys).chain(peers).chain(drained).collect())
 }

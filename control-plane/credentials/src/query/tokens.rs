@@ -11,7 +11,7 @@ use revoq_rows::{ReadError, Reader};
 use super::page::{self, Page, PageToken};
 use super::{row, rows};
 
-/// Which tokens a list holds.
+/// Filters a list of tokens.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TokenFilter {
     /// Only tokens of this device.
@@ -59,10 +59,11 @@ pub fn list_tokens(
     })
 }
 
-/// The row of an index entry, whose key ends with the fingerprint; it is there, or the store is inconsistent.
+/// The row for an index entry, whose key ends with the fingerprint. A missing row means that the store is
+/// inconsistent.
 fn named(reader: &dyn Reader, key: &[u8]) -> Result<Token, ReadError> {
     let inconsistent =
-        || ReadError(format!("an index names token {}, which is not there", key.escape_ascii()));
+        || ReadError(format!("an index refers to missing token {}", key.escape_ascii()));
     let fingerprint = key.last_chunk().map(|bytes| Fingerprint(*bytes)).ok_or_else(inconsistent)?;
     token(reader, &fingerprint)?.ok_or_else(inconsistent)
 }

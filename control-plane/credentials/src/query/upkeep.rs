@@ -38,12 +38,12 @@ pub fn is_migrated(reader: &dyn Reader) -> Result<bool, ReadError> {
 }
 
 /// Whether [`Operation::Repair`](crate::Operation::Repair) has work to do: the migration is unfinished, or
-/// denials were pruned at a time that has not come.
+/// the pruning horizon is in the future.
 pub fn needs_repair(reader: &dyn Reader, now: Millis) -> Result<bool, ReadError> {
     Ok(!is_migrated(reader)? || horizon(reader)? > now)
 }
 
-/// See [`Change::Horizon`](crate::Change::Horizon).
+/// The pruning horizon; see [`Change::Horizon`](crate::Change::Horizon).
 pub(crate) fn horizon(reader: &dyn Reader) -> Result<Millis, ReadError> {
     Ok(row(reader, &keys::horizon())?.unwrap_or_default())
 }
@@ -60,8 +60,8 @@ pub fn next_to_link(
     row(reader, &keys::authority(&tenant, &name))
 }
 
-/// Whether every registered certificate is known to be linked to the authorities of a tenant that are above
-/// it.
+/// Whether linking is complete for a tenant: every registered certificate is linked to the tenant's
+/// authorities above it.
 pub fn is_linked(reader: &dyn Reader, tenant: &TenantName) -> Result<bool, ReadError> {
     Ok(is_migrated(reader)? && next_to_link(reader, Some(tenant))?.is_none())
 }

@@ -1,9 +1,9 @@
-//! Replaying the audit log of a lost cluster in one that was restored from an earlier backup.
+//! Replays the audit log of a lost cluster in a cluster that was restored from an earlier backup.
 //!
-//! An entry's *record* is the operation that repeats it. Records contain no secrets and no policies, so every
-//! denial can be repeated together with what it selects: tenants, devices, certificates and external
-//! authorities. The operator is told about the rest. Entries that earlier releases wrote have no record, and
-//! [`prose`] reads their text instead.
+//! An entry's *record* is the operation that repeats it. Records cover every denial and the objects that
+//! denials select: tenants, devices, certificates and external authorities. They contain no secrets and no
+//! policies, so such entries are reported to the operator instead. Entries from earlier releases have no
+//! record, and [`entry_text`] parses their text.
 
 mod prose;
 
@@ -12,11 +12,13 @@ use crate::ids::Fingerprint;
 use crate::records::AuditEntry;
 use crate::selector::Selector;
 use crate::state::Transition;
-pub(crate) use prose::{denied as denied_in_prose, operation as from_prose};
+pub(crate) use prose::{denied as denial_from_text, operation as operation_from_text};
 
+/// The comment of replayed transitions in the audit log.
 const COMMENT: &str = "from the lost cluster's audit log";
 
-/// Actions that concern the lost cluster's nodes and sessions alone, or follow from others.
+/// Actions that are not replayed, because they concern only the lost cluster's nodes and sessions, or follow
+/// from other actions.
 const PASSING: [&str; 22] = [
     "activate",
     "authority.link",
@@ -47,7 +49,8 @@ const PASSING: [&str; 22] = [
 pub struct Redo {
     /// The operation to propose.
     pub operation: Option<Operation>,
-    /// The log lacks something, and the operator has to repeat the entry by hand.
+    /// Whether the log lacks the data to repeat the entry fully, so that the operator must repeat it
+    /// manually.
     pub is_lost: bool,
 }
 
@@ -69,10 +72,11 @@ pub fn redo(entry: &AuditEntry) -> Result<Redo, DamagedRecord> {
     Ok(Redo { operation, is_lost })
 }
 
-/// The record for the audit entry of an operation that succeeded. `replaces`: the entry has a state before.
+/// The record for the audit entry of a successful operation. `replaces` is true if the entry has a previous
+/// state.
 pub(crate) fn record(operation: &Operation, replaces: bool) -> Option<Vec<u8>> {
     match operation {
-        // The previous password must not come back, and the new one is a secret.
+        // The previous password must stay invalid, and the new one is secret.
         Operation::SetPassword { password } if replaces => {
             let selector =
                 Selector::Password { tenant: password.tenant.clone(), username: password.username.clone() };
@@ -134,7 +138,7 @@ fn agrees(entry: &AuditEntry, operation: &Operation) -> bool {
         | Operation::AddAdministratorWithin { administrator } => Some(administrator.fingerprint),
         _ => None,
     };
-    // The entry may name the subject more fully, or be cut at its limit.
+    // The entry's subject may be more detailed than the operation's, or truncated.
     let subject = operation.subject();
     let is_cut = entry.subject.len() + 4 > crate::limits::AUDIT_TEXT_BYTES_MAX;
     let names_subject = match operation {

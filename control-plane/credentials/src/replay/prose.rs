@@ -1,7 +1,7 @@
 //! Reads the text of audit entries that have no record.
 //!
 //! Releases before format 3 wrote this text, so it never changes. It lacks a certificate's DER and often its
-//! authority; [`plan::precautions`](crate::plan::precautions) makes up for that.
+//! authority; [`plan::precautions`](crate::plan::precautions) compensates for that.
 
 use crate::command::Operation;
 use crate::ids::{Fingerprint, Millis, NodeId};
@@ -61,7 +61,7 @@ fn reason(detail: &str) -> Option<RevocationReason> {
     RevocationReason::ALL.into_iter().find(|reason| reason.to_string() == name)
 }
 
-/// Parses a subject as written by [`Selector`] and [`Held`](crate::Held).
+/// Parses a subject as written by [`Selector`] and [`DeviceCredential`](crate::DeviceCredential).
 fn selector(subject: &str) -> Option<Selector> {
     let (kind, rest) = subject.split_once(' ')?;
     let (first, after) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -146,7 +146,7 @@ fn labels(detail: &str) -> Option<Labels> {
     detail.split_terminator(' ').map(label).collect()
 }
 
-/// `fingerprint …, until …`, or that of a token
+/// `fingerprint …, until …` or `token …, until …`
 fn administrator(entry: &AuditEntry) -> Option<Administrator> {
     let (tenant, name) = named_administrator(&entry.subject)?;
     let (what, rest) = entry.detail.split_once(' ')?;

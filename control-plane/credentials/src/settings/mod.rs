@@ -19,18 +19,18 @@ pub enum ClientCertificate {
     Off,
     /// Requested, but clients without one are accepted.
     Optional,
-    /// Clients without one are refused, and cut when the setting becomes this.
+    /// Clients without one are rejected. Changing to this value cuts their sessions.
     Required,
 }
 
 /// The handling of clients without a credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Anonymous {
-    /// They are refused, and cut when the setting becomes this.
+    /// Anonymous clients are rejected. Changing to this value cuts their sessions.
     Refuse,
-    /// They are accepted.
+    /// Anonymous clients are accepted.
     Allow,
-    /// They are accepted, and so are clients with an invalid username or password in CONNECT.
+    /// Anonymous clients are accepted, and so are clients with an invalid username or password in CONNECT.
     Unchecked,
 }
 
@@ -39,34 +39,34 @@ pub enum Anonymous {
 pub enum DeniedPublish {
     /// The message is acknowledged and dropped.
     Acknowledge,
-    /// The connection ends.
+    /// The connection is closed.
     Disconnect,
 }
 
-/// How long a broker serves existing sessions after its lease has lapsed. Ordered: `Never` is the longest.
+/// How long a broker node serves existing sessions after its lease expires. `Never` sorts last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StaleGrace {
     /// For this duration.
     Bounded(Duration),
-    /// For ever: the fence cannot confirm such a node by time.
+    /// Indefinitely. A fence then cannot complete by timeout on such a node.
     Never,
 }
 
-/// What a broker does with new sessions once its lease has lapsed.
+/// How a broker node handles new sessions after its lease expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum StaleNew {
-    /// Refuses them.
+    /// Rejects new sessions.
     Refuse,
-    /// Serves them with what it last knew.
+    /// Accepts new sessions based on its last view.
     Serve,
 }
 
-/// Where sessions and retained messages are kept.
+/// Where sessions and retained messages are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Keeping {
-    /// In the memory of the broker node that has them: they end with it.
+    /// In the memory of one broker node. They are lost when it stops.
     Node,
-    /// In the replicated log of messages.
+    /// In the message log.
     Replicated,
 }
 
@@ -78,13 +78,13 @@ pub(crate) const MESSAGE_ACCESS: &str = "message_access";
 pub enum MessageAccess {
     /// As [`MessageAccess::Refuse`], and retained messages are listed without their payloads.
     Withhold,
-    /// They can neither follow nor publish messages, but can read retained payloads.
+    /// Administrators can neither follow nor publish messages, but can read retained payloads.
     Refuse,
-    /// Operators may follow what clients publish, and publish themselves.
+    /// Operators can follow and publish messages.
     Allow,
 }
 
-/// The settings in force. `Display` of a value is what the parser takes.
+/// The effective settings. The `Display` output of a value is valid input for its parser.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// The handling of clients without a credential.
@@ -93,17 +93,17 @@ pub struct Settings {
     pub client_certificate: ClientCertificate,
     /// The handling of a denied PUBLISH from an MQTT 3.1 or 3.1.1 client.
     pub denied_publish: DeniedPublish,
-    /// For how long a view may be used after the broker asked for the lease.
+    /// How long a broker node may use its view, counted from its lease request.
     pub lease: Duration,
-    /// Whether operators may follow what clients publish, and publish themselves.
+    /// Administrators' access to client messages.
     pub message_access: MessageAccess,
-    /// Where sessions and retained messages are kept.
+    /// Where sessions and retained messages are stored.
     pub sessions: Keeping,
     /// How long existing sessions outlive the lease.
     pub stale_grace: StaleGrace,
     /// The handling of new sessions after the lease expires.
     pub stale_new: StaleNew,
-    /// When the socket of a cut session is reset if it has not closed by itself.
+    /// How long the socket of a cut session may stay open before it is reset.
     pub cut_deadline: Duration,
     /// Whether the will of a cut session is published.
     pub will_on_cut: bool,
@@ -129,12 +129,12 @@ impl Default for Settings {
     }
 }
 
-/// A setting that exists.
+/// The definition of a setting.
 #[derive(Debug)]
 pub struct Definition {
-    /// Its key.
+    /// The key.
     pub key: &'static str,
-    /// Its default, as text.
+    /// The default value, as text.
     pub default: &'static str,
     /// The value in a cluster that never set it: the default, or the behavior of the release that
     /// bootstrapped the cluster.
@@ -147,11 +147,11 @@ pub struct Definition {
     show: fn(&Settings) -> String,
 }
 
-/// An invalid value or an unknown key.
+/// An invalid value or an unknown key. The remedy is frozen because `apply` writes it to the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("setting {key} cannot be `{value}`: {remedy}")]
 pub struct SettingError {
-    /// Which setting.
+    /// The key of the setting.
     pub key: String,
     /// The value.
     pub value: String,
@@ -171,8 +171,9 @@ static DEFINITIONS: [Definition; 11] = [
         default: "allow",
         unset: "unchecked",
         feature: Some(Feature::Login),
-        description: "Clients that show no credential: refuse, allow, or unchecked, with which username and password of \
-                      CONNECT mean nothing either. Becoming refuse, it cuts the sessions that have none.",
+        description: "How to handle clients without a credential: refuse, allow, or unchecked, which also \
+                      ignores the username and password in CONNECT. Changing to refuse cuts anonymous \
+                      sessions.",
         set: |settings, text| values::word(text, &mut settings.anonymous),
         show: |settings| settings.anonymous.to_string(),
     },
@@ -181,9 +182,9 @@ static DEFINITIONS: [Definition; 11] = [
         default: "required",
         unset: "required",
         feature: None,
-        description: "Whether clients show a certificate: off, optional or required. Becoming required, it cuts \
-                      the sessions that have none. With off and optional, what becomes of the others is up to \
-                      `anonymous`.",
+        description: "Whether clients present a certificate: off, optional or required. Changing to \
+                      required cuts sessions without one. With off or optional, `anonymous` decides whether \
+                      clients without a credential are accepted.",
         set: |settings, text| values::word(text, &mut settings.client_certificate),
         show: |settings| settings.client_certificate.to_string(),
     },
@@ -192,7 +193,8 @@ static DEFINITIONS: [Definition; 11] = [
         default: "2s",
         unset: "2s",
         feature: None,
-        description: "When the socket of a cut session is reset if its client has not closed it: 10ms to 1m.",
+        description: "How long a client has to close the socket of a cut session before it is reset: 10ms \
+                      to 1m.",
         set: |settings, text| range(text, 10..=60_000, &mut settings.cut_deadline),
         show: |settings| format_duration(settings.cut_deadline),
     },
@@ -201,8 +203,8 @@ static DEFINITIONS: [Definition; 11] = [
         default: "acknowledge",
         unset: "acknowledge",
         feature: Some(Feature::Policies),
-        description: "A PUBLISH that a policy denies, of a client of MQTT 3.1 or 3.1.1, which cannot be told: acknowledge, \
-                      and drop it, or disconnect.",
+        description: "How to handle a denied PUBLISH from an MQTT 3.1 or 3.1.1 client, which cannot be \
+                      notified: acknowledge (and drop the message) or disconnect.",
         set: |settings, text| values::word(text, &mut settings.denied_publish),
         show: |settings| settings.denied_publish.to_string(),
     },
@@ -212,7 +214,7 @@ static DEFINITIONS: [Definition; 11] = [
         unset: "5s",
         feature: None,
         description: "How long a broker node may use its view without hearing from the leader: 100ms to 5m. \
-                      Part of the bound of every fence.",
+                      It adds to the worst-case time of every fence.",
         set: |settings, text| range(text, 100..=300_000, &mut settings.lease),
         show: |settings| format_duration(settings.lease),
     },
@@ -221,8 +223,9 @@ static DEFINITIONS: [Definition; 11] = [
         default: "refuse",
         unset: "refuse",
         feature: Some(Feature::Access),
-        description: "Access of administrators to messages. allow: operators may follow and publish them. refuse: nobody may, \
-                      but retained payloads can be read. withhold: no payload can be read. The audit log never holds a payload.",
+        description: "Administrators' access to messages. allow: operators may follow and publish them. \
+                      refuse: nobody may, but retained payloads can be read. withhold: no payload can be \
+                      read. The audit log never contains a payload.",
         set: |settings, text| values::word(text, &mut settings.message_access),
         show: |settings| settings.message_access.to_string(),
     },
@@ -231,8 +234,9 @@ static DEFINITIONS: [Definition; 11] = [
         default: "replicated",
         unset: "node",
         feature: Some(Feature::Messages),
-        description: "Where sessions and retained messages are kept: replicated, so that they outlive every broker node, or node, \
-                      in the memory of the node that has them.",
+        description: "Where sessions and retained messages are stored. replicated: in the message log, so \
+                      that they survive the loss of any broker node. node: in the memory of one broker \
+                      node.",
         set: |settings, text| values::word(text, &mut settings.sessions),
         show: |settings| settings.sessions.to_string(),
     },
@@ -241,8 +245,8 @@ static DEFINITIONS: [Definition; 11] = [
         default: "5m",
         unset: "5m",
         feature: None,
-        description: "How long a broker node keeps its sessions after its lease has lapsed: 0s to 7d, or never to \
-                      keep them for ever, which leaves fences unconfirmed.",
+        description: "How long a broker node keeps serving its sessions after its lease expires: 0s to 7d, \
+                      or never to serve them indefinitely, which leaves fences unconfirmed.",
         set: |settings, text| values::grace(text, &mut settings.stale_grace),
         show: |settings| settings.stale_grace.to_string(),
     },
@@ -251,7 +255,7 @@ static DEFINITIONS: [Definition; 11] = [
         default: "refuse",
         unset: "refuse",
         feature: None,
-        description: "What a broker node does with new sessions after its lease has lapsed: refuse or serve.",
+        description: "How a broker node handles new sessions after its lease expires: refuse or serve.",
         set: |settings, text| values::word(text, &mut settings.stale_new),
         show: |settings| settings.stale_new.to_string(),
     },
@@ -260,7 +264,7 @@ static DEFINITIONS: [Definition; 11] = [
         default: "6h",
         unset: "6h",
         feature: None,
-        description: "How often the keys of TLS session tickets are replaced: 1s to 7d.",
+        description: "How often TLS session ticket keys are rotated: 1s to 7d.",
         set: |settings, text| range(text, 1_000..=604_800_000, &mut settings.ticket_rotation),
         show: |settings| format_duration(settings.ticket_rotation),
     },
@@ -286,7 +290,7 @@ pub(crate) fn feature(key: &str) -> Option<Feature> {
 }
 
 impl Settings {
-    /// Sets one from text; `None`: its default. The settings are unchanged on an error.
+    /// Parses and sets a value. `None` restores the default. An error leaves the settings unchanged.
     pub fn set(&mut self, key: &str, value: Option<&str>) -> Result<(), SettingError> {
         let error =
             |value: &str, remedy| SettingError { key: key.to_owned(), value: value.to_owned(), remedy };
@@ -301,18 +305,19 @@ impl Settings {
         (definition.set)(self, text).map_err(|remedy| error(text, remedy))
     }
 
-    /// The value of one as text, in its shortest form; `None` where there is no such setting.
+    /// A setting's value as text, in its shortest form; `None` if the key is unknown.
     pub fn show(&self, key: &str) -> Option<String> {
         let definition = DEFINITIONS.iter().find(|definition| definition.key == key)?;
         Some((definition.show)(self))
     }
 
-    /// Keys and values, by key.
+    /// All keys and values, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, String)> {
         DEFINITIONS.iter().map(|definition| (definition.key, (definition.show)(self)))
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for StaleGrace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -322,6 +327,7 @@ impl fmt::Display for StaleGrace {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for ClientCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -332,6 +338,7 @@ impl fmt::Display for ClientCertificate {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Anonymous {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -342,6 +349,7 @@ impl fmt::Display for Anonymous {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for DeniedPublish {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -351,6 +359,7 @@ impl fmt::Display for DeniedPublish {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Keeping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -360,6 +369,7 @@ impl fmt::Display for Keeping {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for MessageAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -370,6 +380,7 @@ impl fmt::Display for MessageAccess {
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for StaleNew {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {

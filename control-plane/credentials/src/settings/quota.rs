@@ -1,7 +1,7 @@
 //! Quota settings: the limits of the message log, for the cluster and for each tenant.
 //!
-//! They are separate from [`Settings`](super::Settings) because broker nodes do not need them. The leader of the
-//! message log reads them and commits the resulting limits to its own log.
+//! They are separate from [`Settings`](super::Settings) because broker nodes do not need them. The leader of
+//! the message log reads them and commits the resulting limits to its own log.
 
 use std::fmt;
 
@@ -10,7 +10,8 @@ use minicbor::{Decode, Encode};
 use super::SettingError;
 use crate::names::TenantName;
 
-/// The key of [`QuotaSettings::overflow`], the only quota setting that a tenant's own administrators may change.
+/// The key of [`QuotaSettings::overflow`], the only quota setting that a tenant's own administrators may
+/// change.
 pub const OVERFLOW: &str = "quota_overflow";
 /// The default of [`QuotaSettings::retained_messages`].
 pub const RETAINED_MESSAGES_DEFAULT: u64 = 1_000_000;
@@ -42,6 +43,7 @@ pub enum Overflow {
     Reject,
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Overflow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
@@ -51,8 +53,8 @@ impl fmt::Display for Overflow {
     }
 }
 
-/// The quota settings of the cluster or of one tenant. For `None`, a tenant inherits the cluster's value, and the
-/// cluster uses the default. `u64::MAX` means unlimited.
+/// The quota settings of the cluster or of one tenant. For `None`, a tenant inherits the cluster's value, and
+/// the cluster uses the default. `u64::MAX` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct QuotaSettings {
     /// The policy for full queues.
@@ -81,11 +83,11 @@ pub struct QuotaSettings {
 /// A quota setting.
 #[derive(Debug)]
 pub struct Definition {
-    /// Its key.
+    /// The key.
     pub key: &'static str,
-    /// Its default, as text.
+    /// The default value, as text.
     pub default: &'static str,
-    /// Its meaning and valid values.
+    /// A description of the setting and its values.
     pub description: &'static str,
     field: Field,
 }
@@ -109,40 +111,41 @@ pub static DEFINITIONS: [Definition; 7] = [
     Definition {
         key: "quota_queue_bytes",
         default: "auto",
-        description: "The total size of a tenant's queued messages: a size such as 10GiB, or auto for three \
-                      quarters of `quota_total_bytes`.",
+        description: "The size limit for a tenant's queued messages: a size such as 10GiB, or auto for \
+                      three quarters of `quota_total_bytes`.",
         field: Field::Bytes(|settings| &mut settings.queue_bytes),
     },
     Definition {
         key: "quota_queue_messages",
         default: "unlimited",
-        description: "The number of messages in one queue, or unlimited.",
+        description: "The maximum number of messages in one queue, or unlimited.",
         field: Field::Count(|settings| &mut settings.queue_messages),
     },
     Definition {
         key: "quota_retained_bytes",
         default: "auto",
-        description: "The total size of a tenant's retained messages: a size such as 1GiB, or auto for a quarter \
-                      of `quota_total_bytes`.",
+        description: "The size limit for a tenant's retained messages: a size such as 1GiB, or auto for \
+                      a quarter of `quota_total_bytes`.",
         field: Field::Bytes(|settings| &mut settings.retained_bytes),
     },
     Definition {
         key: "quota_retained_messages",
         default: "1000000",
-        description: "The number of a tenant's retained messages, or unlimited.",
+        description: "The maximum number of a tenant's retained messages, or unlimited.",
         field: Field::Count(|settings| &mut settings.retained_messages),
     },
     Definition {
         key: "quota_sessions",
         default: "10000000",
-        description: "The number of a tenant's sessions, including those of connected clients, or unlimited.",
+        description: "The maximum number of a tenant's sessions, including those of connected clients, or \
+                      unlimited.",
         field: Field::Count(|settings| &mut settings.sessions),
     },
     Definition {
         key: TOTAL_BYTES,
         default: "auto",
-        description: "The total size of the queued and retained messages of all tenants: a size such as 20GiB, or \
-                      auto for a third of the space on the smallest replica's disk.",
+        description: "The size limit for the queued and retained messages of all tenants: a size such as \
+                      20GiB, or auto for a third of the space on the smallest replica's disk.",
         field: Field::Bytes(|settings| &mut settings.total_bytes),
     },
 ];
@@ -165,7 +168,8 @@ impl Definition {
 }
 
 impl QuotaSettings {
-    /// Sets a value from text, or removes it for `None`.
+    /// Sets a value from text, or removes it for `None`. The remedies are frozen because `apply` writes them
+    /// to the audit log.
     ///
     /// # Errors
     /// Fails, and changes nothing, if the text is not a valid value.

@@ -1,4 +1,5 @@
-//! Parses and prints setting values. Errors describe the accepted values.
+//! Parses and prints setting values. Errors describe the accepted values. Their text is frozen because
+//! `apply` writes it to the audit log.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -8,7 +9,7 @@ use super::{Anonymous, ClientCertificate, DeniedPublish, Keeping, MessageAccess,
 
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// A value that is one of a few words.
+/// A setting value that is one of a fixed set of keywords.
 pub(super) trait Word: Copy + Display + 'static {
     const ALL: &'static [Self];
 }
@@ -52,7 +53,7 @@ pub(super) fn boolean(text: &str, place: &mut bool) -> Result<(), String> {
     Ok(())
 }
 
-/// A duration within a range of milliseconds.
+/// Parses a duration within a range of milliseconds.
 pub(super) fn range(
     text: &str,
     milliseconds: RangeInclusive<u64>,
@@ -93,7 +94,8 @@ fn duration(text: &str) -> Option<Duration> {
     number.parse::<u64>().ok()?.checked_mul(*factor).map(Duration::from_millis)
 }
 
-/// A duration in the largest unit that needs no fraction: `3650d`, `90m`.
+/// Formats a duration in the largest unit that needs no fraction: `3650d`, `90m`. The output is frozen
+/// because `apply` writes it to the audit log.
 pub fn format_duration(duration: Duration) -> String {
     let milliseconds = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     if milliseconds == 0 {
@@ -102,6 +104,6 @@ pub fn format_duration(duration: Duration) -> String {
     let (unit, factor) = UNITS
         .iter()
         .find(|(_, factor)| milliseconds % factor == 0)
-        .expect("every number of milliseconds divides by one");
+        .expect("the last unit is 1 ms, which divides any value");
     format!("{}{unit}", milliseconds / factor)
 }

@@ -12,13 +12,13 @@ use crate::names::{DeviceName, NameError, TenantName};
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':').remove(b'@');
 
-/// `urn:revoq:<tenant>:<device>`. A tenant's name has no colon; a device's may. The device's name is
-/// percent-encoded (RFC 3986 section 2.1), in one way only: another spelling is not a device's URI.
+/// `urn:revoq:<tenant>:<device>`. A tenant name cannot contain a colon, but a device name can. The device
+/// name is percent-encoded (RFC 3986 section 2.1), and only the canonical encoding is accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DeviceUri {
     /// The device's tenant.
     pub tenant: TenantName,
-    /// Its name.
+    /// The device name.
     pub device: DeviceName,
 }
 
@@ -41,7 +41,7 @@ impl FromStr for DeviceUri {
         let device = percent_decode_str(device).decode_utf8().map_err(|_| error("percent-encoded UTF-8"))?;
         let uri = DeviceUri { tenant: tenant.parse()?, device: device.parse()? };
         if uri.to_string() != text {
-            return Err(error("percent-encoded as in the certificates that are issued here"));
+            return Err(error("percent-encoded exactly as in certificates that Revoq issues"));
         }
         Ok(uri)
     }

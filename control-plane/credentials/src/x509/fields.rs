@@ -12,8 +12,8 @@ use super::spellings::shown_name;
 use super::{X509Error, describe, field};
 use crate::names::NameError;
 
-/// A value in a certificate: `cn`, `dn.OU`, `san.dns`, `san.uri` or `san.email`. Where there are several, it
-/// is the first.
+/// A certificate field: `cn`, `dn.OU`, `san.dns`, `san.uri` or `san.email`. If it has several values, the
+/// first is used.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Field {
     /// An attribute of the subject, by its short name or OID.
@@ -38,11 +38,13 @@ impl FromStr for Field {
             "san.email" => Some(Field::Email),
             _ => text.strip_prefix("dn.").and_then(attribute).map(Field::Subject),
         };
-        let rule = "one of ${cn}, ${san.dns}, ${san.uri}, ${san.email}, and ${dn.OU} with any attribute of the subject";
+        let rule = "one of ${cn}, ${san.dns}, ${san.uri}, ${san.email}, or ${dn.OU} with any \
+                    attribute of the subject";
         field.ok_or_else(|| NameError::new("field", &format!("${{{text}}}"), rule))
     }
 }
 
+/// This text is frozen because `apply` writes it to the audit log.
 impl fmt::Display for Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -55,7 +57,7 @@ impl fmt::Display for Field {
     }
 }
 
-/// The values of a certificate, in its order.
+/// The field values of a certificate, in the order in which they appear.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Fields(Vec<(Field, String)>);
 

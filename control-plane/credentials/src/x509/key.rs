@@ -10,7 +10,8 @@ use x509_parser::x509::SubjectPublicKeyInfo;
 use super::dotted;
 
 /// The supported key types, for messages.
-pub const KEYS_TAKEN: &str = "brokers take RSA of 2048 to 8192 bits, P-256, P-384, P-521, Ed25519 and ML-DSA";
+pub const KEYS_TAKEN: &str =
+    "supported keys are RSA of 2048 to 8192 bits, P-256, P-384, P-521, Ed25519 and ML-DSA";
 
 const RSA: &str = "1.2.840.113549.1.1.1";
 const RSA_BITS_MIN: usize = 2_048;
@@ -42,7 +43,7 @@ static KINDS: [(&str, &str, Reads); 19] = [
     ("1.3.101.113", "Ed448", None),
 ];
 
-/// A public key, for people: `RSA of 2048 bits`, `P-256`, `Ed448`.
+/// The type of a public key. Displayed as `RSA of 2048 bits`, `P-256` or `Ed448`, for example.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key {
     name: &'static str,
@@ -52,7 +53,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// Reads a key.
+    /// Determines the type of a public key.
     pub fn of(key: &SubjectPublicKeyInfo<'_>) -> Key {
         let (algorithm, parameters) = (dotted(&key.algorithm.algorithm), key.algorithm.parameters.as_ref());
         let parsed = key.parsed();
@@ -79,7 +80,7 @@ impl Key {
         Key { name, bits, can_authenticate: is_usual && has_size && is_read }
     }
 
-    /// Whether brokers accept signatures of this key.
+    /// Whether broker nodes can verify signatures made with this key.
     pub fn can_authenticate(self) -> bool {
         self.can_authenticate
     }

@@ -41,25 +41,25 @@ pub struct Parsed {
     pub fingerprint: Fingerprint,
     /// The serial number.
     pub serial: Serial,
-    /// The issuer, DER of the Name.
+    /// The issuer name, in DER.
     pub issuer: Vec<u8>,
     /// The issuer as an RFC 4514 string.
     pub issuer_text: String,
-    /// The subject, DER of the Name.
+    /// The subject name, in DER.
     pub subject: Vec<u8>,
     /// The subject as an RFC 4514 string.
     pub subject_text: String,
     /// The subject's first common name.
     pub common_name: Option<String>,
-    /// Valid from. Times before 1970 become 1970.
+    /// The start of the validity period. Times before 1970 become 1970.
     pub not_before: Millis,
-    /// Valid until, inclusive.
+    /// The end of the validity period, inclusive.
     pub not_after: Millis,
-    /// The subject's public key, DER of the `SubjectPublicKeyInfo`.
+    /// The subject's `SubjectPublicKeyInfo`, in DER.
     pub spki: Vec<u8>,
     /// The type of the public key.
     pub key: Key,
-    /// 1, 2 or 3.
+    /// The X.509 version: 1, 2 or 3.
     pub version: u8,
     /// Whether the basic constraints say CA:TRUE.
     pub is_ca: bool,
@@ -68,23 +68,23 @@ pub struct Parsed {
 }
 
 impl Parsed {
-    /// The device that a certificate of ours names.
+    /// The device URI in a certificate issued by this cluster.
     pub fn device_uri(&self) -> Option<DeviceUri> {
         self.uris.iter().find_map(|uri| uri.parse().ok())
     }
 }
 
-/// Bytes that are not one certificate in DER.
+/// The input is not exactly one valid DER certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum X509Error {
-    /// Nothing at all.
+    /// The input is empty.
     #[error("the certificate is empty")]
     Empty,
     /// Longer than [`CERTIFICATE_BYTES_MAX`].
-    #[error("the certificate has {0} bytes; at most {CERTIFICATE_BYTES_MAX} are taken")]
+    #[error("the certificate has {0} bytes; the limit is {CERTIFICATE_BYTES_MAX}")]
     TooLong(usize),
-    /// PEM where DER is wanted.
-    #[error("the certificate is PEM where DER is wanted; convert it with `openssl x509 -outform der`")]
+    /// The input is PEM instead of DER.
+    #[error("the certificate is PEM, but DER is required; convert it with `openssl x509 -outform der`")]
     Pem,
     /// More than one certificate, or trailing garbage.
     #[error("{0} bytes follow the certificate; give exactly one certificate in DER")]
@@ -152,7 +152,7 @@ fn field(field: &'static str, problem: String) -> X509Error {
 
 fn describe(error: x509_parser::nom::Err<x509_parser::error::X509Error>) -> String {
     match error {
-        x509_parser::nom::Err::Incomplete(_) => "it ends too early".to_owned(),
+        x509_parser::nom::Err::Incomplete(_) => "the data is truncated".to_owned(),
         x509_parser::nom::Err::Error(error) | x509_parser::nom::Err::Failure(error) => error.to_string(),
     }
 }
@@ -161,7 +161,7 @@ fn name_bytes(which: &'static str, der: &[u8]) -> Result<Vec<u8>, X509Error> {
     match der.len() {
         0..=DISTINGUISHED_NAME_BYTES_MAX => Ok(der.to_vec()),
         length => {
-            Err(field(which, format!("{length} bytes; at most {DISTINGUISHED_NAME_BYTES_MAX} are taken")))
+            Err(field(which, format!("{length} bytes; the limit is {DISTINGUISHED_NAME_BYTES_MAX}")))
         }
     }
 }
@@ -173,12 +173,12 @@ fn millis(time: ASN1Time) -> Millis {
 fn version(certificate: &X509Certificate<'_>) -> Result<u8, X509Error> {
     match certificate.version().0 {
         0 if !certificate.extensions().is_empty() => {
-            Err(field("version", "it is 1, which has no extensions, and there are some".to_owned()))
+            Err(field("version", "a version 1 certificate cannot have extensions".to_owned()))
         }
         0 => Ok(1),
         1 => Ok(2),
         2 => Ok(3),
-        other => Err(field("version", format!("{other} is not one of 0, 1 and 2"))),
+        other => Err(field("version", format!("the encoded value {other} is not 0, 1 or 2"))),
     }
 }
 

@@ -7,7 +7,7 @@ use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 use super::dotted;
 use crate::ids::to_hex;
 
-/// Short names: those of RFC 4514 section 3, and the two others that openssl prints and people type.
+/// The short attribute names of RFC 4514 section 3, plus two common ones that OpenSSL prints.
 pub(super) const TYPES: [(&str, &str); 11] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.7", "L"),
@@ -22,8 +22,8 @@ pub(super) const TYPES: [(&str, &str); 11] = [
     ("2.5.4.5", "serialNumber"),
 ];
 
-/// A name as an RFC 4514 string: the last RDN first, `,` between them, `+` within one that has several
-/// values.
+/// Formats a name as an RFC 4514 string: the last RDN first, with `,` between RDNs and `+` between the values
+/// of a multi-valued RDN.
 pub fn name_text(name: &X509Name<'_>) -> String {
     let mut rdns: Vec<String> =
         name.iter_rdn().map(|rdn| rdn.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
@@ -53,7 +53,9 @@ pub(super) fn is_attribute(name: &str) -> bool {
     is_oid || TYPES.iter().any(|(_, known)| *known == name)
 }
 
-/// Formats the DER of a Name with [`name_text`]; `None` if it is malformed.
+/// Formats a DER name with [`name_text`]; `None` if it is malformed.
+///
+/// This text is frozen because `apply` writes it to the audit log.
 pub fn name_text_of(der: &[u8]) -> Option<String> {
     X509Name::from_der(der).ok().map(|(_, name)| name_text(&name))
 }
@@ -87,7 +89,7 @@ pub(super) fn text_of(tag: Tag, contents: &[u8]) -> Option<String> {
     }
 }
 
-/// RFC 4514 section 2.4.
+/// Escapes an attribute value (RFC 4514 section 2.4).
 pub(super) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     let last = text.chars().count().saturating_sub(1);
@@ -109,7 +111,7 @@ pub(crate) fn normal_form(text: &str) -> String {
     rdns(text).join("\n")
 }
 
-/// The normal form of the name read in the other direction, which is how openssl prints it.
+/// The normal form with the RDNs reversed, which is the order that OpenSSL prints.
 pub(crate) fn reversed(text: &str) -> String {
     let mut rdns = rdns(text);
     rdns.reverse();

@@ -6,7 +6,8 @@ use x509_parser::public_key::PublicKey;
 
 use crate::ids::{Fingerprint, Serial};
 
-/// Names, serial number and key of a certificate. Much cheaper to obtain than [`Parsed`](super::Parsed).
+/// The names, serial number and key of a certificate. Much cheaper to obtain than a
+/// [`ParsedCertificate`](super::ParsedCertificate).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outline {
     /// SHA-256 of the issuer name's DER.
@@ -44,8 +45,9 @@ impl Outline {
 
 /// Identifies the private key behind a DER certificate.
 ///
-/// Public keys that one private key can sign for have the same id: an elliptic curve point, compressed or
-/// not, and its negation share their x coordinate, and RSA keys with different exponents share their modulus.
+/// All public keys that one private key can sign for have the same id. An elliptic curve point and its
+/// negation share their x coordinate, whether compressed or not, and RSA keys with different exponents share
+/// their modulus.
 pub fn key_id(der: &[u8]) -> Option<Fingerprint> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let key = certificate.public_key();

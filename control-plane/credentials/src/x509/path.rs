@@ -8,8 +8,8 @@ use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, Error, KeyUsage};
 use super::{Outline, parse, version_1};
 use crate::ids::Millis;
 
-pub(super) const ABOVE_EXPIRED: &str = "a certificate above it has expired";
-pub(super) const ABOVE_NOT_VALID_YET: &str = "a certificate above it is not valid yet";
+pub(super) const ABOVE_EXPIRED: &str = "a CA certificate in its chain has expired";
+pub(super) const ABOVE_NOT_VALID_YET: &str = "a CA certificate in its chain is not valid yet";
 
 /// Verifies the path from a leaf through intermediates to an authority (all DER). Unlike
 /// [`is_signed_by`](super::is_signed_by), this establishes trust: it rejects weak signatures, violated
@@ -57,7 +57,7 @@ fn verify_version_3(
             .map(|_| ())
     };
     verify().map_err(|error| match error {
-        Error::CaUsedAsEndEntity => "it is the certificate of an authority".to_owned(),
+        Error::CaUsedAsEndEntity => "it is a CA certificate".to_owned(),
         Error::RequiredEkuNotFoundContext(_) => {
             "its extended key usage excludes client authentication".to_owned()
         }

@@ -33,14 +33,14 @@ static ALGORITHMS: [&dyn VerificationAlgorithm; 23] = [
     &signature::ML_DSA_87,
 ];
 
-/// Whether one certificate (DER) was signed by the key of another, and names it as its issuer. Names alone do
-/// not tell: an authority that is renewed with a new key keeps its name.
+/// Whether a DER certificate names `signer` as its issuer and was signed with its key. The name alone is not
+/// enough: an authority that is renewed with a new key keeps its name.
 pub fn is_signed_by(certificate: &[u8], signer: &[u8]) -> bool {
     let (Some(signed), Some(signer)) = (Outline::of(certificate), Outline::of(signer)) else { return false };
     signed.issuer == signer.subject && is_signed_with(certificate, &signer.public_key)
 }
 
-/// Whether a public key, as in [`Outline`], verifies the signature of a DER certificate.
+/// Whether a public key, as in [`CertificateSummary`], verifies the signature of a DER certificate.
 pub(crate) fn is_signed_with(certificate: &[u8], key: &[u8]) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
     let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);

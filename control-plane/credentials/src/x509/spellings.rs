@@ -1,9 +1,9 @@
 //! The possible spellings of an issuer's name in the rows.
 //!
-//! Rows are found by the text of their issuer in its normal form. People paste what openssl, Windows and
-//! browsers show; the first release stored a value in `T61String` or `BMPString` as the hexadecimal digits of
-//! its contents. A name is therefore looked for in each of these spellings. `apply` does not do that: it must
-//! find what the first release finds.
+//! Certificates are indexed by the normal form of their issuer name. Users paste names as OpenSSL, Windows
+//! and browsers display them, and the first release stored `T61String` and `BMPString` values in hexadecimal.
+//! A lookup therefore tries each of these spellings. `apply` does not, because it must match exactly the rows
+//! that the first release matches.
 
 use x509_parser::asn1_rs::{Any, FromDer, Tag};
 
@@ -11,11 +11,12 @@ use super::name::{TYPES, escape, text_of, unescape};
 use crate::ids::{hex_bytes, to_hex};
 use crate::limits::DISTINGUISHED_NAME_BYTES_MAX;
 
-/// Spellings of one name, at most: each of them is two look-ups. Of longer names the last attributes are
-/// looked for as text alone.
+/// The maximum number of spellings of one name. Each costs two lookups. Beyond the limit, the remaining
+/// attributes are tried only as plain text.
 const SPELLINGS_MAX: usize = 1_000;
 
-/// Names of attributes as openssl and Windows print them, in lower case, where [`TYPES`] has another or none.
+/// Lower-case attribute names as OpenSSL and Windows print them, for attributes that have a different name or
+/// none in [`TYPES`].
 const ALIASES: [(&str, &str); 24] = [
     ("e", "emailAddress"),
     ("s", "ST"),
@@ -51,8 +52,9 @@ struct Attribute {
     value: String,
 }
 
-/// The spellings of an issuer's name, the plain one first. Takes what [`name_text`](super::name_text) writes
-/// and what openssl prints: with `issuer=` in front, with spaces and quotes, or as `/C=DE/CN=x`.
+/// The spellings of an issuer name, the plain one first. Accepts the output of
+/// [`name_text`](super::name_text) and of OpenSSL: with an `issuer=` prefix, with spaces and quotes, or as
+/// `/C=DE/CN=x`.
 pub fn spellings(text: &str) -> Vec<String> {
     if text.len() > DISTINGUISHED_NAME_BYTES_MAX {
         return vec![text.to_owned()];
@@ -64,7 +66,7 @@ pub fn spellings(text: &str) -> Vec<String> {
             values.truncate(1);
         }
         let name = shown_name(&attribute.name);
-        // A line and a slash separate as a comma does.
+        // A newline or slash is equivalent to a comma.
         let separator = match (index, attribute.separator) {
             (0, _) => "",
             (_, '+') => "+",
@@ -78,8 +80,8 @@ pub fn spellings(text: &str) -> Vec<String> {
     spellings
 }
 
-/// The attributes, escapes and quotes undone. What lacks a `=` belongs to the value before: its separator was
-/// not escaped.
+/// Parses the attributes, removing escapes and quotes. A piece without `=` belongs to the previous value,
+/// which contained an unescaped separator.
 fn attributes(text: &str) -> Vec<Attribute> {
     let mut attributes: Vec<Attribute> = Vec::new();
     for (separator, piece) in pieces(without_label(text)) {
@@ -101,7 +103,7 @@ fn attributes(text: &str) -> Vec<Attribute> {
     attributes
 }
 
-/// An issuer's name without the `issuer=` that openssl puts in front, or the `Issuer:` of others.
+/// Strips OpenSSL's `issuer=` prefix, or the `Issuer:` prefix of other tools, from an issuer name.
 pub fn without_label(text: &str) -> &str {
     let text = text.trim();
     let label =
@@ -148,7 +150,8 @@ pub(super) fn shown_name(typed: &str) -> String {
     alias.or(short).map_or_else(|| lower.to_owned(), |(_, name)| (*name).to_owned())
 }
 
-/// A value as text, and as the first release stored it when it was in `T61String` or `BMPString`.
+/// The spellings of a value: as text, and in hexadecimal as the first release stored a `T61String` or
+/// `BMPString`.
 fn values(value: &str) -> Vec<String> {
     let mut values = vec![escape(value)];
     let latin: Option<Vec<u8>> = value.chars().map(|character| u8::try_from(character).ok()).collect();

@@ -9,7 +9,7 @@ use x509_parser::prelude::FromDer;
 use super::dotted;
 use crate::ids::hex_bytes;
 
-/// Signature algorithms of ECDSA begin with this (RFC 5758 section 3.2).
+/// The OID prefix of ECDSA signature algorithms (RFC 5758 section 3.2).
 const ECDSA: &str = "1.2.840.10045.4.";
 /// The orders of P-256, P-384 and P-521 (FIPS 186-5).
 const ORDERS: [&str; 3] = [
@@ -22,7 +22,7 @@ const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
 const SEQUENCE: u8 = 0x30;
 
-/// The twin of a certificate, both DER. `None`: it has none.
+/// The twin of a DER certificate, in DER; `None` if it has none.
 pub fn twin(der: &[u8]) -> Option<Vec<u8>> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     if !dotted(&certificate.signature_algorithm.algorithm).starts_with(ECDSA) {
@@ -44,7 +44,7 @@ pub fn twin(der: &[u8]) -> Option<Vec<u8>> {
     Some(encoded(SEQUENCE, &[unchanged, &encoded(BIT_STRING, &signature)].concat()))
 }
 
-/// The contents of the first element, which has this tag, and what follows it.
+/// Splits off the first DER element, which must have this tag. Returns its contents and the remaining bytes.
 fn element(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
     let (&length, rest) = der.strip_prefix(&[tag])?.split_first()?;
     let (length, rest) = match length {

@@ -52,14 +52,14 @@ fn check_intermediate(certificate: &X509Certificate<'_>, depth: u32, now: Millis
     let constraints = certificate.basic_constraints().ok().flatten().map(|extension| extension.value);
     let validity = certificate.validity();
     let problem = match constraints.filter(|constraints| constraints.ca) {
-        None => "a certificate above it is not that of an authority",
+        None => "an intermediate in its chain is not a CA certificate",
         Some(constraints) if constraints.path_len_constraint.is_some_and(|most| depth > most) => {
-            "the path is longer than a certificate above it allows"
+            "its chain exceeds an intermediate's path length constraint"
         }
         Some(_) if now < millis(validity.not_before) => ABOVE_NOT_VALID_YET,
         Some(_) if now > millis(validity.not_after) => ABOVE_EXPIRED,
         Some(_) if !certificate.extensions().iter().all(permits_clients) => {
-            "an extension of a certificate above it excludes client authentication, or is critical and unknown"
+            "an intermediate excludes client authentication or has an unknown critical extension"
         }
         Some(_) => return check_unconstrained(certificate),
     };
@@ -80,6 +80,6 @@ fn permits_clients(extension: &X509Extension<'_>) -> bool {
 fn check_unconstrained(certificate: &X509Certificate<'_>) -> Result<(), String> {
     match certificate.name_constraints() {
         Ok(None) => Ok(()),
-        _ => Err("it is X.509 v1, and an authority above it has name constraints: issue it as v3".to_owned()),
+        _ => Err("it is X.509 v1, and a CA in its chain has name constraints: issue it as v3".to_owned()),
     }
 }
