@@ -28,7 +28,7 @@ pub struct Cli {
 
 /// Options that every command accepts.
 #[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Options of every command")]
+#[command(next_help_heading = "Global options")]
 pub struct Global {
     /// Context to use, or a bundle file (administrator.toml) [default: the current context]
     #[arg(long, global = true, env = "REVOQ_CONTEXT", hide_env_values = true, value_name = "NAME|FILE")]
@@ -62,7 +62,7 @@ pub struct Global {
 
 /// The top-level commands.
 #[derive(Debug, Subcommand)]
-#[expect(missing_docs, reason = "the commands' own documentation is their help")]
+#[expect(missing_docs, reason = "each command's help text is defined on its own type")]
 pub enum Command {
     #[command(subcommand)]
     Context(context::Command),
@@ -72,8 +72,8 @@ pub enum Command {
     Node(node::Command),
     #[command(subcommand)]
     Administrator(administrator::Command),
-    #[command(subcommand)]
-    Access(access::Command),
+    #[command(subcommand, visible_alias = "access")]
+    ApiToken(access::Command),
     /// Print a link that signs you in to the web console
     Console,
     #[command(subcommand)]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::files;
 
-/// Relative to the home directory.
+/// The default path of the contexts file, relative to the home directory.
 const DEFAULT_PATH: &str = ".config/revoq/contexts.toml";
 
 /// The contents of the contexts file.
@@ -53,7 +53,7 @@ impl Contexts {
         input::toml(&files::read_text(path)?).map_err(|reason| Error::Context {
             place: path.display().to_string(),
             reason,
-            remedy: "correct the file, or move it away and add the contexts again: `revoqctl context add`"
+            remedy: "fix the file, or move it away and add the contexts again with `revoqctl context add`"
                 .to_owned(),
         })
     }
@@ -80,9 +80,9 @@ impl Contexts {
             let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
             Error::Context {
                 place: format!("context {name:?}"),
-                reason: format!("there is no context and no bundle file of this name; contexts: {known}"),
-                remedy: "`revoqctl context add NAME BUNDLE` adds one, `--context path/to/administrator.toml` uses a \
-                         bundle as it is"
+                reason: format!("no such context or bundle file; known contexts: {known}"),
+                remedy: "add it with `revoqctl context add NAME BUNDLE`, or use a bundle directly with \
+                         `--context path/to/administrator.toml`"
                     .to_owned(),
             }
         })
@@ -141,7 +141,7 @@ fn read_folder(folder: &Path) -> Result<Bundle, Error> {
     let member: Member = input::toml(&read("node.toml")?).map_err(|reason| Error::Context {
         place: folder.join("node.toml").display().to_string(),
         reason,
-        remedy: "give the data folder of a replica that belongs to a cluster".to_owned(),
+        remedy: "give the data directory of a replica that belongs to a cluster".to_owned(),
     })?;
     let bundle = Bundle {
         cluster: member.cluster,
@@ -163,8 +163,8 @@ fn unusable(place: String, error: &revoq_proto::Error) -> Error {
     Error::Context {
         place,
         reason: error.to_string(),
-        remedy: "the bundle that `revoq-control` writes at its first start (administrator.toml), or one of \
-                 `revoqctl administrator issue`, is what is needed"
+        remedy: "use the bundle that `revoq-control` writes at its first start (administrator.toml), or one \
+                 from `revoqctl administrator issue`"
             .to_owned(),
     }
 }
@@ -172,8 +172,8 @@ fn unusable(place: String, error: &revoq_proto::Error) -> Error {
 fn none_current() -> Error {
     Error::Context {
         place: "context".to_owned(),
-        reason: "no context is chosen".to_owned(),
-        remedy: "`revoqctl context add NAME path/to/administrator.toml`, or give --context NAME|FILE"
+        reason: "no context is selected".to_owned(),
+        remedy: "run `revoqctl context add NAME path/to/administrator.toml`, or give --context NAME|FILE"
             .to_owned(),
     }
 }
@@ -195,8 +195,8 @@ mod tests {
     }
 
     #[test]
-    fn by_name_by_file_and_by_default() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn contexts_resolve_by_name_by_file_and_by_default() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("deep/contexts.toml");
         let contexts = Contexts {
             current: Some("north".to_owned()),
@@ -216,8 +216,8 @@ mod tests {
     }
 
     #[test]
-    fn files_are_the_same_in_each_form_in_which_they_are_saved() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn files_with_a_bom_crlf_or_utf16_are_read() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let (path, file) = (folder.path().join("contexts.toml"), folder.path().join("administrator.toml"));
         let contexts = Contexts {
             current: Some("n\u{f6}rd".to_owned()),
@@ -239,8 +239,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_chosen_and_broken_files() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn missing_context_and_invalid_files_are_errors() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("contexts.toml");
         let error = resolve(None, &path).expect_err("no context");
         assert!(error.remedy().expect("a remedy").contains("context add"));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn where_the_file_is() {
+    fn the_given_path_overrides_the_home_directory() {
         let (home, given) = (Path::new("/home/a"), Path::new("/etc/c.toml"));
         assert_eq!(path(None, Some(home)).expect("home"), Path::new("/home/a/.config/revoq/contexts.toml"));
         assert_eq!(path(Some(given), Some(home)).expect("given"), given);

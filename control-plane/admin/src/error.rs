@@ -34,16 +34,16 @@ pub mod exit {
 /// The list of exit codes in the help text.
 pub const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
+  0  success
   1  failure
   2  usage: the command line or a value in it is not valid
-  3  what was named does not exist
-  4  refused: an illegal transition, a name that is taken, a limit
-  5  permission: role, or a certificate that is expired or removed
-  6  unavailable: no replica answered or there is no quorum; nothing was changed
-  7  the change is made, but not confirmed on every broker node
-  8  unknown: the change may have been made; look before you repeat it
-  9  the audit log does not verify";
+  3  not found: the named object does not exist
+  4  refused: an illegal state transition, a name conflict or a limit
+  5  permission denied: insufficient role, or an expired or removed certificate
+  6  unavailable: no replica responded or there is no quorum; nothing was changed
+  7  unconfirmed: the change is committed, but not confirmed on every broker node
+  8  unknown: the change may have been made; check before you retry
+  9  the audit log failed verification";
 
 /// A command's failure. `Display` describes the problem, and [`Error::remedy`] suggests the next step.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +81,7 @@ pub enum Error {
         problem: PolicyError,
     },
     /// A password list with invalid lines. Nothing was changed.
-    #[error("{}: nothing was imported. What is wrong:\n{problems}", path.display())]
+    #[error("{}: nothing was imported, because of these errors:\n{problems}", path.display())]
     List {
         /// The file's path.
         path: PathBuf,
@@ -89,7 +89,7 @@ pub enum Error {
         problems: Problems,
     },
     /// An import that failed before it was complete.
-    #[error("{set} of {wanted} passwords are set, and that of {username} is not: {source}")]
+    #[error("{set} of {wanted} passwords were set; the import failed at {username}: {source}")]
     Import {
         /// The number of passwords that were set.
         set: usize,
@@ -153,10 +153,10 @@ pub enum Error {
         node: String,
     },
     /// The audit log was tampered with, or is incomplete.
-    #[error("the audit log does not verify: {0}")]
+    #[error("the audit log failed verification: {0}")]
     Audit(String),
     /// A response lacks a field that the protocol requires.
-    #[error("the control plane's answer lacks {0}")]
+    #[error("the control plane's response is missing {0}")]
     Answer(&'static str),
     /// The user did not confirm the operation.
     #[error("not confirmed: nothing was changed")]
@@ -213,15 +213,14 @@ impl Error {
             Error::Status(status) => return refusal_remedy(status),
             Error::Unconfirmed { revision, .. } | Error::Unwatched { revision, .. } => {
                 return Some(format!(
-                    "`revoqctl cluster fence {revision}` waits on; `revoqctl cluster nodes` shows who is cut off"
+                    "keep waiting with `revoqctl cluster fence {revision}`, or find unreachable nodes with \
+                     `revoqctl cluster nodes`"
                 ));
             }
-            Error::Import { .. } => {
-                "when the cause is repaired, give the same command again: it may be repeated at any time"
-            }
-            Error::Occupied { .. } => "`revoqctl cluster nodes` shows how many, and whether it is cut off",
+            Error::Import { .. } => "fix the cause and run the same command again; it is safe to repeat",
+            Error::Occupied { .. } => "`revoqctl cluster nodes` shows the node's session count and status",
             Error::Audit(_) => "keep this copy, and compare it with an earlier export or another replica",
-            Error::Usage(_) => "`revoqctl help` and `revoqctl <command> --help` show what there is",
+            Error::Usage(_) => "see `revoqctl help` or `revoqctl <command> --help`",
             _ => return None,
         };
         Some(text.to_owned())
@@ -243,8 +242,9 @@ fn status_exit_code(code: Code) -> u8 {
     }
 }
 
-const UNREGISTERED_SERIAL: &str = "check the issuer, the number and --tenant. Only `certificate revoke` accepts an \
-                                   unregistered certificate, and its issuer must be trusted: `revoqctl authority trust`";
+const UNREGISTERED_SERIAL: &str = "check the issuer, the serial number and --tenant. Only `certificate \
+                                   revoke` accepts an unregistered certificate, and its issuer must be \
+                                   trusted: `revoqctl authority trust`";
 
 fn refusal_remedy(status: &Status) -> Option<String> {
     let is_serial = status.code() == Code::NotFound && status.message().contains("with serial number");
@@ -259,17 +259,17 @@ fn refusal_remedy(status: &Status) -> Option<String> {
 
 fn status_remedy(code: Code) -> Option<&'static str> {
     Some(match code {
-        Code::NotFound => "the list command of that kind shows what there is; mind --tenant",
+        Code::NotFound => "check the name with the corresponding `list` command, and check --tenant",
         Code::PermissionDenied => "ask an administrator, or use another context: `revoqctl context list`",
         Code::Unauthenticated => {
-            "have a certificate issued by an administrator: `revoqctl administrator issue NAME --role ROLE`"
+            "ask an administrator for a new certificate: `revoqctl administrator issue NAME --role ROLE`"
         }
         Code::Unavailable => {
-            "nothing was changed; check that a majority of replicas runs and that the context's endpoints \
-             are right: `revoqctl context show`"
+            "nothing was changed; check that a majority of the replicas is running and that the context's \
+             endpoints are correct: `revoqctl context show`"
         }
         Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => {
-            "the change may have been made: look with a show or list command before you repeat it"
+            "the change may have been made: check with a `show` or `list` command before you retry"
         }
         Code::Unimplemented => "the replica is older than this revoqctl",
         _ => return None,
@@ -296,7 +296,7 @@ fn with_flag(message: &str) -> String {
     let (field, rest) = message.split_once(' ').unwrap_or((message, ""));
     let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == field) else { return message.to_owned() };
     match rest.strip_prefix("`` is not valid: ") {
-        Some(remedy) => format!("{flag} is needed: {remedy}"),
+        Some(remedy) => format!("{flag} is required: {remedy}"),
         None => format!("{flag} {rest}"),
     }
 }
@@ -311,7 +311,7 @@ fn status_text(status: &Status) -> String {
         Code::PermissionDenied => "permission denied",
         Code::Unauthenticated => "not authenticated",
         Code::Unavailable => "control plane unavailable",
-        Code::DeadlineExceeded => "no answer in time",
+        Code::DeadlineExceeded => "timed out",
         Code::Unknown | Code::Cancelled => "connection lost",
         other => return format!("the control plane failed ({other:?}): {}", status.message()),
     };
@@ -342,15 +342,15 @@ mod tests {
         }
         assert_eq!(Error::Unconfirmed { revision: 1, unconfirmed: 1, nodes: 2 }.exit_code(), 7);
         let status = Box::new(Status::unavailable("x"));
-        assert_eq!(Error::Unwatched { revision: 1, status }.exit_code(), 7, "the change is made");
+        assert_eq!(Error::Unwatched { revision: 1, status }.exit_code(), 7, "it is committed");
         assert_eq!(Error::Audit(String::new()).exit_code(), 9);
     }
 
     #[test]
-    fn fields_are_called_by_their_flags() {
+    fn field_names_are_replaced_by_their_flags() {
         for (message, expected) in [
             ("ttl `7300d` is not valid: at most 3649d", "--ttl `7300d` is not valid: at most 3649d"),
-            ("authority `` is not valid: name one of a, b", "--authority is needed: name one of a, b"),
+            ("authority `` is not valid: name one of a, b", "--authority is required: name one of a, b"),
             ("device `a b` is not valid: letters", "device `a b` is not valid: letters"),
             ("ttl", "--ttl "),
             ("", ""),
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_reads_as_a_sentence() {
+    fn status_messages_are_prefixed_with_their_category() {
         let error =
             Error::from(Status::failed_precondition("certificate 00ff: revoked to active is not legal"));
         assert_eq!(error.to_string(), "refused: certificate 00ff: revoked to active is not legal");

@@ -17,7 +17,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The limit if none is given: longer than any lease and grace period.
 const FOREVER: Duration = Duration::from_secs(365 * 86_400);
 
-/// `--wait`.
+/// The `--wait` options.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub struct WaitArgs {
     /// Wait until every broker node has confirmed the change or is fenced, and list the nodes; otherwise exit
@@ -33,7 +33,7 @@ impl WaitArgs {
     /// Waits for the fence of a committed change, if `--wait` is given.
     ///
     /// # Errors
-    /// [`Error::Unwatched`] if the fence cannot be followed. The change remains committed.
+    /// [`Error::FenceUnavailable`] if the fence cannot be followed. The change remains committed.
     pub async fn run(&self, api: &Api, revision: u64) -> Result<Option<Fence>, Error> {
         if !self.wait {
             return Ok(None);
@@ -105,7 +105,7 @@ async fn follow(
                 }
             }
             Ok(None) => {
-                return Err(failed(heard_something, Status::unavailable("the fence's stream ended early")));
+                return Err(failed(heard_something, Status::unavailable("the fence stream ended early")));
             }
             Err(status) => return Err(failed(heard_something, status)),
         }

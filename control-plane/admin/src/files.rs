@@ -13,7 +13,7 @@ use crate::error::Error;
 pub const PRIVATE: u32 = 0o600;
 /// The file mode for certificates: readable by everyone.
 pub const PUBLIC: u32 = 0o644;
-/// The maximum size of a list, in bytes.
+/// The maximum size of a password list, in bytes.
 const LIST_SIZE_MAX: u64 = 64 << 20;
 
 /// Reads a small file; `-` is standard input.
@@ -51,7 +51,7 @@ pub fn read_certificates(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     Ok(pem::der_or_all_pem(&path.display().to_string(), pem::CERTIFICATE, &read(path)?)?)
 }
 
-/// Reads a list, which may be larger than other files; `-` is standard input.
+/// Reads a password list, which may be larger than other files; `-` is standard input.
 ///
 /// # Errors
 /// As [`read_text`].
@@ -73,7 +73,7 @@ pub fn read_list(path: &Path) -> Result<String, Error> {
     text.map_err(Error::file("read", path))
 }
 
-/// Reads an export of any size.
+/// Reads an audit log export of any size.
 ///
 /// # Errors
 /// [`Error::File`], including for a character device, whose input may never end.
@@ -81,7 +81,7 @@ pub fn read_export(path: &Path) -> Result<Vec<u8>, Error> {
     let read = || {
         let mut file = fs::File::open(path)?;
         if file.metadata()?.file_type().is_char_device() {
-            return Err(io::Error::other("this is a device, and no export"));
+            return Err(io::Error::other("this is a device, not an exported audit log"));
         }
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
@@ -129,33 +129,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modes_and_collisions() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn write_sets_the_mode_and_overwrites_only_on_request() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("a/key.pem");
-        make_private_folder(path.parent().expect("it has one")).expect("made");
+        make_private_folder(path.parent().expect("a parent directory")).expect("created");
         write(&path, "one", PRIVATE, false).expect("new");
         let error = write(&path, "two", PRIVATE, false).expect_err("exists").to_string();
         assert!(error.contains("key.pem"), "{error}");
         assert_eq!(read_text(&path).expect("readable"), "one");
         write(&path, "two", PRIVATE, true).expect("replaced");
         assert_eq!(read_text(&path).expect("readable"), "two");
-        let mode = fs::metadata(&path).expect("it is there").permissions().mode();
+        let mode = fs::metadata(&path).expect("the file exists").permissions().mode();
         assert_eq!(mode & 0o777, PRIVATE);
         assert_eq!(
             fs::read_dir(folder.path().join("a")).expect("listed").count(),
             1,
-            "nothing is left beside"
+            "no temporary file remains"
         );
     }
 
     #[test]
-    fn large_files_are_refused() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn large_files_are_rejected() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("large");
         fs::write(&path, vec![b'x'; 1 + (1 << 20)]).expect("written");
         assert!(read(&path).expect_err("too large").to_string().contains("larger than 1 MiB"));
         assert_eq!(read_list(&path).expect("a list may be longer").len(), 1 + (1 << 20));
-        let endless = read_list(Path::new("/dev/zero")).expect_err("it never ends").to_string();
+        let endless = read_list(Path::new("/dev/zero")).expect_err("endless input").to_string();
         assert!(endless.contains("larger than 64 MiB"), "{endless}");
     }
 }

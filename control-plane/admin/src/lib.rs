@@ -1,7 +1,7 @@
 //! `revoqctl`: the administrator's command line.
 //!
 //! [`cli`] defines the command line, and [`commands`] implements it through [`api`]. The results are [`view`]
-//! types, which [`screen`] prints as a table, JSON or YAML. [`run`] is the entry point; `main.rs` only starts
+//! types, which [`output`] prints as a table, JSON or YAML. [`run`] is the entry point; `main.rs` only starts
 //! a runtime.
 
 pub mod api;

@@ -13,7 +13,7 @@ use crate::error::Error;
 /// password.
 pub fn verifier(password: &str, iterations: u32) -> Result<Verifier, Error> {
     let mut salt = vec![0; SALT_BYTES_DEFAULT];
-    rand::fill(&mut salt).map_err(|_| Error::Usage("the system gives no random numbers".to_owned()))?;
+    rand::fill(&mut salt).map_err(|_| Error::Usage("the system random generator failed".to_owned()))?;
     scram::verifier(password, salt, iterations).map_err(|error| {
         let field = if error.field == "iterations" { "--iterations" } else { error.field };
         Error::value(field, &error.value, error.rule)

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::error::Error;
 use crate::view::{List, View, printable};
 
-/// `--output`.
+/// A value of `--output`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// Human-readable columns.
@@ -28,7 +28,7 @@ pub struct Screen<'a> {
 }
 
 impl<'a> Screen<'a> {
-    /// Creates a screen that writes to `out`.
+    /// Creates a printer that writes to `out`.
     pub fn new(out: &'a mut dyn Write, format: Format) -> Screen<'a> {
         Screen { out, format, streamed: false }
     }
@@ -150,9 +150,9 @@ fn trimmed(table: &Table) -> String {
 
 fn to_json<T: Serialize + ?Sized>(value: &T, pretty: bool) -> String {
     let text = if pretty { serde_json::to_string_pretty(value) } else { serde_json::to_string(value) };
-    text.expect("views have string keys and no failing serializers")
+    text.expect("output types always serialize")
 }
 
 fn to_yaml<T: Serialize + ?Sized>(value: &T) -> String {
-    serde_yaml_ng::to_string(value).expect("views have string keys and no failing serializers")
+    serde_yaml_ng::to_string(value).expect("output types always serialize")
 }

@@ -91,7 +91,7 @@ impl TransitionResult {
     pub fn summary(&self) -> String {
         let unchanged = match self.unchanged {
             0 => String::new(),
-            n => format!(", {n} already so"),
+            n => format!(", {n} unchanged"),
         };
         let what = format!(
             "{} {}: {}{unchanged}",
@@ -113,16 +113,16 @@ impl TransitionResult {
     fn discarded(&self) -> String {
         match (self.sessions_away, self.messages_waiting) {
             (Some(sessions @ 1..), messages) => format!(
-                ", {} of absent clients would be discarded with {}",
-                plural(sessions, "kept session"),
-                plural(messages.unwrap_or(0), "waiting message")
+                ", {} of offline clients would be discarded with {}",
+                plural(sessions, "persistent session"),
+                plural(messages.unwrap_or(0), "queued message")
             ),
             _ => String::new(),
         }
     }
 }
 
-/// `1 session`, `2 sessions`.
+/// Formats a count with its noun: `1 session`, `2 sessions`.
 #[must_use]
 pub fn plural(count: u64, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
@@ -180,11 +180,9 @@ impl Issued {
     pub fn remarks(&self) -> Vec<String> {
         let Certificate { tenant, not_after, .. } = &self.certificate;
         let created = self.created_authority.as_ref().map(|name| {
-            format!(
-                "tenant {tenant} had no authority: {name} is made, and issues its certificates from now on"
-            )
+            format!("tenant {tenant} had no authority, so {name} was created to issue its certificates")
         });
-        let ends = format!("the certificate ends with its authority, at {not_after}, and cannot last longer");
+        let ends = format!("the certificate cannot outlive its authority, so it expires at {not_after}");
         created.into_iter().chain(self.ends_with_authority.then_some(ends)).collect()
     }
 }

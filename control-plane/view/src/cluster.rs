@@ -13,7 +13,7 @@ const NAMES_MAX: usize = 3;
 
 /// The state of the cluster, as one replica sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in `ClusterStatusResponse`")]
+#[expect(missing_docs, reason = "documented on `v1::ClusterStatusResponse`")]
 pub struct Status {
     pub cluster: String,
     pub node: u64,
@@ -39,7 +39,7 @@ pub struct Status {
 
 /// A Raft group: `credentials` or `messages`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in `GroupStatus`")]
+#[expect(missing_docs, reason = "documented on `GroupStatus`")]
 pub struct RaftGroup {
     pub name: String,
     pub leader: Option<u64>,
@@ -52,7 +52,7 @@ pub struct RaftGroup {
 
 /// A replica's position in a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in `GroupStatus.Member`")]
+#[expect(missing_docs, reason = "documented on `GroupStatus.Member`")]
 pub struct RaftMember {
     /// The group's name, for tables.
     #[serde(skip)]
@@ -158,7 +158,7 @@ impl View for Status {
             ("devices", self.devices.to_string()),
             ("certificates", self.certificates.to_string()),
             ("denied credentials", self.denied.to_string()),
-            ("answered by", format!("node {}", self.node)),
+            ("reported by", format!("node {}", self.node)),
         ];
         if !self.features.is_empty() {
             fields.push(("features in use", self.features.join(", ")));
@@ -167,7 +167,7 @@ impl View for Status {
         let behind: Vec<_> =
             behind.map(|node| format!("{} lacks {}", node.name, node.lacks.join(", "))).collect();
         if !behind.is_empty() {
-            fields.push(("to be upgraded", behind.join("; ")));
+            fields.push(("needs upgrade", behind.join("; ")));
         }
         fields.extend(self.safe_to_stop_text().map(|text| ("safe to stop a replica", text)));
         fields.extend(self.outages().map(|outage| ("outage", outage.to_owned())));
@@ -178,7 +178,7 @@ impl View for Status {
 
 /// A replica or a broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in `NodeStatus`")]
+#[expect(missing_docs, reason = "documented on `NodeStatus`")]
 pub struct Node {
     pub node: u64,
     pub name: String,
@@ -199,7 +199,7 @@ pub struct Node {
 
 /// A peer broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in `Node`")]
+#[expect(missing_docs, reason = "documented on `Node`")]
 pub struct Peer {
     pub node: u64,
     pub name: String,
@@ -265,7 +265,7 @@ fn some_names(peers: &[Peer]) -> String {
 
 /// An administrator or API token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Administrator`")]
+#[expect(missing_docs, reason = "documented on `v1::Administrator`")]
 pub struct Administrator {
     pub name: String,
     pub role: String,
@@ -292,14 +292,15 @@ impl From<v1::Administrator> for Administrator {
 }
 
 impl View for Administrator {
-    const COLUMNS: &'static [&'static str] = &["name", "role", "tenant", "shows", "not_after", "fingerprint"];
+    const COLUMNS: &'static [&'static str] =
+        &["name", "role", "tenant", "credential", "not_after", "fingerprint"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         vec![
             ("name", self.name.clone()),
             ("role", self.role.clone()),
             ("tenant", self.tenant.clone().unwrap_or_default()),
-            ("shows", self.shows.clone()),
+            ("credential", self.shows.clone()),
             ("not_after", self.not_after.to_string()),
             ("fingerprint", self.fingerprint.clone()),
         ]
@@ -325,9 +326,9 @@ impl From<v1::CreateAccessResponse> for AccessCreated {
     }
 }
 
-/// A setting in force.
+/// A setting with its current value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Setting`")]
+#[expect(missing_docs, reason = "documented on `v1::Setting`")]
 pub struct Setting {
     pub key: String,
     pub value: String,
@@ -359,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_names_a_few_nodes() {
+    fn long_peer_lists_are_abbreviated() {
         let peers = |numbers: std::ops::Range<u64>| -> Vec<Peer> {
             numbers.map(|node| Peer { node, name: format!("b{node}") }).collect()
         };

@@ -10,7 +10,7 @@ use super::{Password, Timestamp, Token, View, above, hex, own_state, reason, sta
 
 /// A tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Tenant`")]
+#[expect(missing_docs, reason = "documented on `v1::Tenant`")]
 pub struct Tenant {
     pub name: String,
     pub state: String,
@@ -37,7 +37,7 @@ impl View for Tenant {
 
 /// A device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Device`")]
+#[expect(missing_docs, reason = "documented on `v1::Device`")]
 pub struct Device {
     pub tenant: String,
     pub name: String,
@@ -81,7 +81,7 @@ impl View for Device {
     }
 }
 
-/// A device was created.
+/// The result of creating a device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct DeviceCreated {
     /// The revision of the change.
@@ -100,7 +100,7 @@ impl DeviceCreated {
 
 /// A device with its certificates, passwords and tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in `ShowDeviceResponse`")]
+#[expect(missing_docs, reason = "documented on `ShowDeviceResponse`")]
 pub struct DeviceDetails {
     #[serde(flatten)]
     pub device: Device,
@@ -127,7 +127,7 @@ impl DeviceDetails {
 
 /// An authority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Authority`")]
+#[expect(missing_docs, reason = "documented on `v1::Authority`")]
 pub struct Authority {
     pub tenant: String,
     pub name: String,
@@ -197,7 +197,7 @@ impl View for Authority {
     }
 }
 
-/// An authority was created or trusted.
+/// The result of creating or trusting an authority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct AuthorityCreated {
     /// The revision of the change.
@@ -229,7 +229,7 @@ impl AuthorityCreated {
 
 /// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Certificate`")]
+#[expect(missing_docs, reason = "documented on `v1::Certificate`")]
 pub struct Certificate {
     pub id: String,
     pub tenant: String,
@@ -326,16 +326,16 @@ impl View for Certificate {
 
 /// Whether a credential would be accepted now, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[expect(missing_docs, reason = "as in `ExplainResponse`")]
+#[expect(missing_docs, reason = "documented on `ExplainResponse`")]
 pub struct Explanation {
     pub allowed: bool,
     pub revision: u64,
     pub checks: Vec<Check>,
 }
 
-/// One check that a broker node makes.
+/// One check that a broker node makes before it accepts a credential.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[expect(missing_docs, reason = "as in `ExplainResponse.Check`")]
+#[expect(missing_docs, reason = "documented on `ExplainResponse.Check`")]
 pub struct Check {
     pub passed: bool,
     pub subject: String,

@@ -5,7 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use revoq_credentials::RevokedSerial;
 use revoq_credentials::settings::format_duration;
-use revoq_proto::v1::change::Change as Wire;
+use revoq_proto::v1::change::Change as WireChange;
 use revoq_proto::{convert::ConvertError, v1};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use super::{Clients, Timestamp, View, hex, state};
 use crate::printable;
 
-/// One change of the credentials.
+/// A committed change to the credential state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Event {
     /// The revision of the change.
@@ -28,7 +28,7 @@ pub struct Event {
     pub changes: Vec<EventChange>,
 }
 
-/// One of the changes of an event.
+/// One effect of an event on the broker nodes' view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct EventChange {
     /// `denied`, `allowed`, `tenant`, `authority`, `setting`, `registered`, `node_removed`, `peer`,
@@ -59,8 +59,8 @@ impl From<v1::Event> for Event {
     }
 }
 
-impl From<Wire> for EventChange {
-    fn from(wire: Wire) -> EventChange {
+impl From<WireChange> for EventChange {
+    fn from(wire: WireChange) -> EventChange {
         let change = |kind: &str, subject: String, value: String| EventChange {
             kind: kind.to_owned(),
             subject,
@@ -69,47 +69,47 @@ impl From<Wire> for EventChange {
         let nothing = String::new;
         let duration = |ms| format_duration(Duration::from_millis(ms));
         match wire {
-            Wire::Denied(denied) => change("denied", hex(&denied.fingerprint), state(denied.state)),
-            Wire::Allowed(allowed) => change("allowed", hex(&allowed.fingerprint), nothing()),
-            Wire::Tenant(tenant) => change("tenant", tenant.name, state(tenant.state)),
-            Wire::Authority(of) => change("authority", format!("{}/{}", of.tenant, of.name), state(of.state)),
-            Wire::SerialRevoked(of) => {
+            WireChange::Denied(denied) => change("denied", hex(&denied.fingerprint), state(denied.state)),
+            WireChange::Allowed(allowed) => change("allowed", hex(&allowed.fingerprint), nothing()),
+            WireChange::Tenant(tenant) => change("tenant", tenant.name, state(tenant.state)),
+            WireChange::Authority(of) => change("authority", format!("{}/{}", of.tenant, of.name), state(of.state)),
+            WireChange::SerialRevoked(of) => {
                 let subject =
                     RevokedSerial::try_from(&of).map_or_else(|_| hex(&of.serial), |of| of.to_string());
                 change("serial_revoked", subject, state(v1::State::Revoked.into()))
             }
-            Wire::HorizonMs(time) => change("horizon", nothing(), Timestamp::from(time).to_string()),
-            Wire::Setting(setting) => change("setting", setting.key, setting.value),
-            Wire::Registered(of) => change("registered", hex(&of.fingerprint), nothing()),
-            Wire::NodeRemoved(removed) => change("node_removed", removed.node.to_string(), nothing()),
-            Wire::Peer(peer) => change("peer", peer.node.to_string(), peer.address),
-            Wire::PeerGone(gone) => change("peer_gone", gone.node.to_string(), nothing()),
-            Wire::Drained(of) => change("drained", of.name, duration(of.duration_ms)),
-            Wire::Undrained(of) => change("undrained", of.name, nothing()),
-            Wire::Rebalance(of) => {
+            WireChange::HorizonMs(time) => change("horizon", nothing(), Timestamp::from(time).to_string()),
+            WireChange::Setting(setting) => change("setting", setting.key, setting.value),
+            WireChange::Registered(of) => change("registered", hex(&of.fingerprint), nothing()),
+            WireChange::NodeRemoved(removed) => change("node_removed", removed.node.to_string(), nothing()),
+            WireChange::Peer(peer) => change("peer", peer.node.to_string(), peer.address),
+            WireChange::PeerGone(gone) => change("peer_gone", gone.node.to_string(), nothing()),
+            WireChange::Drained(of) => change("drained", of.name, duration(of.duration_ms)),
+            WireChange::Undrained(of) => change("undrained", of.name, nothing()),
+            WireChange::Rebalance(of) => {
                 change("rebalance", format!("{} sessions each", of.share), duration(of.duration_ms))
             }
-            Wire::Policy(of) => {
+            WireChange::Policy(of) => {
                 let statements = of.text.trim_end().replace('\n', "; ");
                 change("policy", format!("{}/{}", of.tenant, of.name), statements)
             }
-            Wire::PolicyGone(of) => change("policy_gone", format!("{}/{}", of.tenant, of.name), nothing()),
-            Wire::PolicyAttached(of) => {
+            WireChange::PolicyGone(of) => change("policy_gone", format!("{}/{}", of.tenant, of.name), nothing()),
+            WireChange::PolicyAttached(of) => {
                 let kind = if of.attached { "policy_attached" } else { "policy_detached" };
                 let clients = Clients::from(of.clients.unwrap_or_default());
                 change(kind, format!("{}/{}", of.tenant, of.policy), clients.to_string())
             }
-            Wire::TopicMap(map) => change("topic_map", format!("{}/{}", map.tenant, map.theirs), map.ours),
-            Wire::TopicMapGone(map) => {
+            WireChange::TopicMap(map) => change("topic_map", format!("{}/{}", map.tenant, map.theirs), map.ours),
+            WireChange::TopicMapGone(map) => {
                 change("topic_map_gone", format!("{}/{}", map.tenant, map.theirs), nothing())
             }
-            Wire::TicketKeys(_) => change("ticket_keys", nothing(), nothing()),
+            WireChange::TicketKeys(_) => change("ticket_keys", nothing(), nothing()),
         }
     }
 }
 
 impl Event {
-    /// A line for the event and one for each change.
+    /// Formats one line for the event, and one for each of its changes.
     #[must_use]
     pub fn text(&self) -> String {
         let mut lines = vec![format!("{}  {}  {}  {}", self.revision, self.time, self.actor, self.action)];
@@ -118,10 +118,10 @@ impl Event {
     }
 }
 
-/// A line of the audit log.
+/// An entry of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[expect(missing_docs, reason = "as in the wire's `AuditEntry`")]
+#[expect(missing_docs, reason = "documented on `v1::AuditEntry`")]
 pub struct AuditEntry {
     pub number: u64,
     pub revision: u64,

@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::{Timestamp, View, plural, time_span};
 use crate::printable;
 
-/// A session that outlives the connections of its client.
+/// A persistent session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct KeptSession {
     /// The client identifier.
@@ -22,7 +22,7 @@ pub struct KeptSession {
     pub away_since: Timestamp,
     /// When the session expires. Null if it never does, or while the client is connected.
     pub ends: Timestamp,
-    /// The first subscriptions.
+    /// The subscriptions, truncated if there are many.
     pub subscriptions: Vec<Subscription>,
     /// The total number of subscriptions.
     pub subscriptions_count: u32,
@@ -47,7 +47,7 @@ pub struct KeptSession {
 
 /// A subscription of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub struct Subscription {
     pub filter: String,
     pub qos: u32,
@@ -101,7 +101,7 @@ impl KeptSession {
 
     fn waiting(&self) -> String {
         if self.messages_waiting == 0 {
-            return "nothing".to_owned();
+            return "no messages".to_owned();
         }
         let counted =
             format!("{}, {}", plural(self.messages_waiting, "message"), plural(self.bytes_waiting, "byte"));
@@ -112,7 +112,7 @@ impl KeptSession {
         let shown = self.subscriptions.iter().map(|of| format!("{} (QoS {})", of.filter, of.qos));
         let mut shown: Vec<String> = shown.collect();
         match (self.subscriptions_count as usize).saturating_sub(shown.len()) {
-            0 if shown.is_empty() => "nothing".to_owned(),
+            0 if shown.is_empty() => "none".to_owned(),
             0 => shown.join(", "),
             more => {
                 shown.push(format!("and {more} more"));
@@ -123,7 +123,7 @@ impl KeptSession {
 }
 
 impl View for KeptSession {
-    const COLUMNS: &'static [&'static str] = &["client_id", "tenant", "device", "away_since", "waiting"];
+    const COLUMNS: &'static [&'static str] = &["client_id", "tenant", "device", "offline_since", "queued"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         let is_away = self.node.is_none();
@@ -137,14 +137,14 @@ impl View for KeptSession {
             ("tenant", self.tenant.clone()),
             ("device", self.device.clone().unwrap_or_default()),
             ("connected to", self.node_name.clone().unwrap_or_default()),
-            ("away_since", self.away_since.to_string()),
-            ("session ends", ends),
-            ("subscribes to", self.subscribes_to()),
-            ("waiting", self.waiting()),
+            ("offline_since", self.away_since.to_string()),
+            ("session expires", ends),
+            ("subscriptions", self.subscribes_to()),
+            ("queued", self.waiting()),
         ];
         if self.messages_waiting > 0 {
-            fields.push(("the oldest for", time_span(self.oldest_age_ms)));
-            fields.push(("because", self.why.clone()));
+            fields.push(("oldest message", time_span(self.oldest_age_ms) + " ago"));
+            fields.push(("queued because", self.why.clone()));
         }
         if self.has_drops() {
             let dropped = format!("{} evicted, {} rejected", self.messages_evicted, self.messages_rejected);
@@ -171,9 +171,9 @@ impl Purge {
         let cut = self.session.node_name.as_ref();
         if self.dry_run {
             let cut = cut.map_or(String::new(), |node| format!("; its connection to {node} would be cut"));
-            return format!("dry run: the session of {owner} would end; discarded with it: {waiting}{cut}");
+            return format!("dry run: the session of {owner} would end, discarding {waiting}{cut}");
         }
-        let cut = cut.map_or(String::new(), |node| format!("; its connection to {node} is cut"));
-        format!("the session of {owner} has ended; discarded with it: {waiting}{cut}")
+        let cut = cut.map_or(String::new(), |node| format!("; its connection to {node} was cut"));
+        format!("the session of {owner} has ended, discarding {waiting}{cut}")
     }
 }

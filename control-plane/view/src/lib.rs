@@ -49,16 +49,16 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
-/// A record that can be a row or a page.
+/// A record that can be printed as a table row, or in detail with one field per line.
 pub trait View: Serialize {
     /// The fields that a list shows.
     const COLUMNS: &'static [&'static str];
 
-    /// Every field as text, in the order in which a page shows them.
+    /// Returns the name and text of every field, in display order.
     fn fields(&self) -> Vec<(&'static str, String)>;
 }
 
-/// Records at a revision.
+/// A list of records, with the revision at which it was read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct List<T> {
     /// The revision that the responding replica had applied.
@@ -84,7 +84,7 @@ impl<T> List<T> {
 pub struct Timestamp(pub Option<Millis>);
 
 impl From<u64> for Timestamp {
-    /// Zero is none.
+    /// Converts milliseconds since the Unix epoch. Zero means that the time is absent.
     fn from(ms: u64) -> Timestamp {
         Timestamp((ms != 0).then_some(Millis(ms)))
     }
@@ -135,7 +135,7 @@ pub fn time_span(ms: u64) -> String {
     parts.join(" ")
 }
 
-/// Lower-case hexadecimal.
+/// Encodes bytes as lower-case hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     use fmt::Write as _;
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_spans_are_short() {
+    fn time_spans_show_at_most_two_units() {
         for (ms, expected) in [
             (0, "0s"),
             (59_999, "59s"),
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(json, "\"2026-03-01T12:00:00.250Z\"");
         assert_eq!(serde_json::from_str::<Timestamp>(&json).expect("own output"), time);
         for rewritten in ["\"2026-03-01T13:00:00+01:00\"", "\" 2026-03-01 12:00:00\""] {
-            let read = serde_json::from_str::<Timestamp>(rewritten).expect("as other programs save it");
+            let read = serde_json::from_str::<Timestamp>(rewritten).expect("a format that other tools write");
             assert_eq!(read.to_string(), "2026-03-01T12:00:00Z");
         }
         assert_eq!(serde_json::to_string(&Timestamp::from(0)).expect("null"), "null");

@@ -112,7 +112,7 @@ impl PublishedMessage {
     /// Returns a summary without a trailing newline.
     #[must_use]
     pub fn summary(self) -> &'static str {
-        if self.has_subscribers { "published" } else { "published; nobody subscribes to that topic now" }
+        if self.has_subscribers { "published" } else { "published; the topic has no subscribers" }
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
         for (payload, size, shown, line) in [
             (&b"21.5"[..], 4, r#""payload":"21.5""#, "21.5"),
             (b"a\nb", 3, r#""payload":"a\nb""#, "a\\nb"),
-            // Cut within a character.
+            // Truncated in the middle of a character.
             (b"21 \xc2", 90, r#""payload":"21 ""#, "21 … (90 bytes)"),
             (b"\xff\x00", 2, r#""payload_base64":"/wA=""#, "\\xff\\x00 (2 bytes)"),
         ] {

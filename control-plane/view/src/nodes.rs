@@ -19,9 +19,9 @@ pub struct NodeChange {
 /// How sessions are spread over the broker nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Rebalance {
-    /// No client is disconnected.
+    /// Nothing was changed, only counted.
     pub dry_run: bool,
-    /// How many sessions a node may have.
+    /// The maximum number of sessions that each node keeps.
     pub share: u64,
     /// Every broker node.
     pub nodes: Vec<NodeShare>,
@@ -29,7 +29,7 @@ pub struct Rebalance {
 
 /// A broker node's share of the sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[expect(missing_docs, reason = "as in the wire's `RebalanceResponse`")]
+#[expect(missing_docs, reason = "documented on `v1::RebalanceResponse`")]
 pub struct NodeShare {
     pub node: u64,
     pub name: String,
@@ -55,23 +55,24 @@ impl Rebalance {
         let surplus = self.nodes.iter().map(|node| node.surplus).sum();
         let verb = match (self.dry_run, surplus) {
             (true, _) => "would be",
-            (false, 1) => "is",
-            (false, _) => "are",
+            (false, 1) => "is being",
+            (false, _) => "are being",
         };
-        format!("{} {verb} sent to other nodes; each may have {}\n", plural(surplus, "session"), self.share)
+        let sessions = plural(surplus, "session");
+        format!("{sessions} {verb} moved to other nodes; each node keeps at most {}\n", self.share)
     }
 }
 
 impl View for NodeShare {
-    const COLUMNS: &'static [&'static str] = &["node", "name", "sessions", "sent_away"];
+    const COLUMNS: &'static [&'static str] = &["node", "name", "sessions", "to_move"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        let sent_away = if self.drained { "all: drained".to_owned() } else { self.surplus.to_string() };
+        let sent_away = if self.drained { "all (drained)".to_owned() } else { self.surplus.to_string() };
         vec![
             ("node", self.node.to_string()),
             ("name", self.name.clone()),
             ("sessions", self.sessions.to_string()),
-            ("sent_away", sent_away),
+            ("to_move", sent_away),
         ]
     }
 }

@@ -7,7 +7,7 @@ use super::{Fence, Timestamp, View, above, hex, own_state, plural, reason, state
 
 /// The password of a username.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Password`")]
+#[expect(missing_docs, reason = "documented on `v1::Password`")]
 pub struct Password {
     pub tenant: String,
     pub username: String,
@@ -77,7 +77,7 @@ impl View for Password {
     }
 }
 
-/// A password was set.
+/// The result of setting a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PasswordSet {
     /// The revision of the change.
@@ -92,7 +92,7 @@ pub struct PasswordSet {
     pub fence: Option<Fence>,
 }
 
-/// A list of passwords was imported, or would be.
+/// The result of importing a password list, or of its dry run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PasswordsImported {
     /// Nothing was changed, only checked.
@@ -116,11 +116,11 @@ impl PasswordsImported {
         let verb = if self.dry_run { "would be set" } else { "set" };
         let replaced = match self.replaced {
             0 => String::new(),
-            count => format!(" ({count} in the place of another)"),
+            count => format!(" ({count} replaced)"),
         };
         let unchanged = match self.unchanged {
             0 => String::new(),
-            count => format!(", {} left as before", plural(count as u64, "username")),
+            count => format!(", {} unchanged", plural(count as u64, "username")),
         };
         let revision = self.revision.map_or(String::new(), |revision| format!("; revision {revision}"));
         format!("{start}{set} {verb}{replaced}{unchanged}{revision}\n")

@@ -2,7 +2,7 @@
 use std::fmt;
 
 use revoq_proto::v1;
-use revoq_proto::v1::policy_clients::Clients as Wire;
+use revoq_proto::v1::policy_clients::Clients as WireClients;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -32,28 +32,28 @@ pub struct Clients {
 impl From<v1::PolicyClients> for Clients {
     fn from(wire: v1::PolicyClients) -> Clients {
         match wire.clients {
-            Some(Wire::Device(device)) => Clients { device: Some(device), ..Clients::default() },
-            Some(Wire::Label(of)) => Clients { label: Some(of.key), value: of.value, ..Clients::default() },
-            Some(Wire::All(_)) => Clients { all: true, ..Clients::default() },
+            Some(WireClients::Device(device)) => Clients { device: Some(device), ..Clients::default() },
+            Some(WireClients::Label(of)) => Clients { label: Some(of.key), value: of.value, ..Clients::default() },
+            Some(WireClients::All(_)) => Clients { all: true, ..Clients::default() },
             None => Clients::default(),
         }
     }
 }
 
 impl TryFrom<Clients> for v1::PolicyClients {
-    /// The remedy.
+    /// A message that describes the valid combinations.
     type Error = &'static str;
 
     fn try_from(clients: Clients) -> Result<v1::PolicyClients, &'static str> {
         let clients = match clients {
-            Clients { device: Some(device), label: None, value: None, all: false } => Wire::Device(device),
+            Clients { device: Some(device), label: None, value: None, all: false } => WireClients::Device(device),
             Clients { device: None, label: Some(key), value, all: false } => {
-                Wire::Label(v1::policy_clients::WithLabel { key, value })
+                WireClients::Label(v1::policy_clients::WithLabel { key, value })
             }
             Clients { device: None, label: None, value: None, all: true } => {
-                Wire::All(v1::policy_clients::All {})
+                WireClients::All(v1::policy_clients::All {})
             }
-            _ => return Err("give one of device, label (perhaps with a value) and all"),
+            _ => return Err("give exactly one of device, label (optionally with a value) and all"),
         };
         Ok(v1::PolicyClients { clients: Some(clients) })
     }
@@ -75,7 +75,7 @@ impl fmt::Display for Clients {
 fn few(clients: &[Clients], count: usize) -> String {
     let names: Vec<String> = clients.iter().take(CLIENTS_MAX).map(ToString::to_string).collect();
     match count - names.len() {
-        0 if count == 0 => "nobody".to_owned(),
+        0 if count == 0 => "no clients".to_owned(),
         0 => names.join(", "),
         more => format!("{} and {more} more", names.join(", ")),
     }
@@ -106,7 +106,8 @@ impl Policy {
     /// Formats the policy as a file for `policy apply`.
     #[must_use]
     pub fn file(&self) -> String {
-        format!("# Policy {}, for {}\n{}", self.name, few(&self.clients, self.clients_count), self.text)
+        let clients = few(&self.clients, self.clients_count);
+        format!("# Policy {}, attached to {clients}\n{}", self.name, self.text)
     }
 }
 
@@ -124,10 +125,10 @@ impl From<v1::ShowPolicyResponse> for Policy {
 }
 
 impl View for Policy {
-    const COLUMNS: &'static [&'static str] = &["name", "for"];
+    const COLUMNS: &'static [&'static str] = &["name", "attached_to"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![("name", self.name.clone()), ("for", few(&self.clients, self.clients_count))]
+        vec![("name", self.name.clone()), ("attached_to", few(&self.clients, self.clients_count))]
     }
 }
 
@@ -170,12 +171,12 @@ impl PolicyStatement {
 }
 
 impl View for PolicyStatement {
-    const COLUMNS: &'static [&'static str] = &["policy", "for", "statement", "topics"];
+    const COLUMNS: &'static [&'static str] = &["policy", "attached_to", "statement", "topics"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
         vec![
             ("policy", self.policy.clone()),
-            ("for", self.clients.to_string()),
+            ("attached_to", self.clients.to_string()),
             ("statement", self.text.clone()),
             ("topics", self.topics()),
         ]
@@ -211,9 +212,9 @@ impl PolicyTest {
     #[must_use]
     pub fn summary(&self) -> String {
         let why = match &self.by {
-            Some(by) => format!("policy {}, for {}, says: {}", by.policy, by.clients, by.text),
-            None if self.is_open => "no policy is in force, so it may do everything".to_owned(),
-            None => "no statement of a policy for it matches".to_owned(),
+            Some(by) => format!("policy {}, attached to {}: {}", by.policy, by.clients, by.text),
+            None if self.is_open => "the tenant has no attached policy, so everything is allowed".to_owned(),
+            None => "no statement in the device's policies matches".to_owned(),
         };
         format!("{}: {why} (at revision {})", if self.allowed { "yes" } else { "no" }, self.revision)
     }

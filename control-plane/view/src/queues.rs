@@ -28,7 +28,7 @@ pub struct Queue {
     pub client_id: Option<String>,
     /// The device of the only subscriber, or null.
     pub device: Option<String>,
-    /// `consuming`, `stalled` or `offline`: the state of the subscriber that keeps up worst.
+    /// `consuming`, `stalled` or `offline`: the worst state among the subscribers.
     pub state: String,
     /// The number of queued messages.
     pub messages: u64,
@@ -42,7 +42,7 @@ pub struct Queue {
 
 /// A tenant's usage and the quotas in force, in bytes. The quotas are null until every node supports them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub struct TenantUsage {
     pub tenant: String,
     pub queued_bytes: u64,

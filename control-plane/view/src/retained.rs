@@ -5,7 +5,7 @@ use serde::{Serialize, Serializer};
 
 use super::{Timestamp, View, plural, time_span};
 
-/// Bytes of a payload that a table shows.
+/// The maximum number of payload bytes that a table shows.
 pub const PAYLOAD_BYTES_SHOWN: u32 = 48;
 
 /// The retained message of a topic.
@@ -105,7 +105,7 @@ pub struct RetainedList {
     pub items: Vec<RetainedMessage>,
 }
 
-/// Retained messages were deleted, or would be.
+/// The result of deleting retained messages, or of its dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RetainedDeleted {
     /// Nothing was changed.
@@ -133,14 +133,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payloads_begin_as_text_or_as_bytes() {
+    fn payload_previews_are_text_or_escaped_bytes() {
         let long = "ü".repeat(40);
         for (payload, expected) in [
             (&b"21.5"[..], "21.5".to_owned()),
             (long.as_bytes(), "ü".repeat(24) + "…"),
             (format!("x{long}").as_bytes(), format!("x{}…", "ü".repeat(23))),
             (b"\xff\x00a", "\\xff\\x00a".to_owned()),
-            // An unfinished character at the end of a payload that is shown whole.
+            // An incomplete character at the end of a payload that is not truncated.
             (b"a\xc3", "a\\xc3".to_owned()),
             (&[0xff; 13], "\\xff".repeat(12) + "…"),
         ] {

@@ -7,7 +7,7 @@ use super::{Timestamp, View, hex};
 
 /// A live session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Session`")]
+#[expect(missing_docs, reason = "documented on `v1::Session`")]
 pub struct Session {
     pub client_id: String,
     pub tenant: String,
@@ -96,9 +96,9 @@ impl From<v1::ListSessionsResponse> for SessionList {
     }
 }
 
-/// How many sessions a broker node has.
+/// The number of sessions on a broker node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `SessionCount`")]
+#[expect(missing_docs, reason = "documented on `v1::SessionCount`")]
 pub struct NodeCount {
     pub node: u64,
     pub node_name: String,
@@ -123,9 +123,9 @@ impl View for NodeCount {
     }
 }
 
-/// A client that was refused.
+/// A rejected connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Refusal`")]
+#[expect(missing_docs, reason = "documented on `v1::Refusal`")]
 pub struct Refusal {
     pub time: Timestamp,
     pub node: u64,

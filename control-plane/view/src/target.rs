@@ -3,7 +3,7 @@ use std::fmt;
 
 use revoq_credentials::{Issuer, Selector, Serial, SerialText};
 use revoq_proto::v1;
-use revoq_proto::v1::selector::Selector as Wire;
+use revoq_proto::v1::selector::Selector as WireSelector;
 
 /// An issuer, by its name or by the file of its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Target {
     pub fn serial(issuer: IssuerName, number: &SerialText) -> Target {
         let selector = Selector::Serial { issuer: issuer.issuer, serial: number.serial.clone() };
         let mut wire = v1::Selector::from(&selector);
-        if let Some(Wire::Serial(wire)) = &mut wire.selector {
+        if let Some(WireSelector::Serial(wire)) = &mut wire.selector {
             let other = number.in_hexadecimal.as_ref().map(|serial| serial.as_bytes().to_vec());
             wire.serial_in_hexadecimal = other.unwrap_or_default().into();
             wire.issuer_certificate = issuer.certificate.into();

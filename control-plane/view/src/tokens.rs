@@ -7,7 +7,7 @@ use super::{Timestamp, View, above, hex, own_state, reason, state};
 
 /// A token of a device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[expect(missing_docs, reason = "as in the wire's `Token`")]
+#[expect(missing_docs, reason = "documented on `v1::Token`")]
 pub struct Token {
     pub id: String,
     pub tenant: String,

@@ -9,9 +9,9 @@ use super::{Fence, View, plural};
 pub struct TopicMap {
     /// The tenant.
     pub tenant: String,
-    /// The topics as clients name them.
+    /// The common topic filter that clients use.
     pub theirs: String,
-    /// The topics that they map to, with variables.
+    /// The per-device topic filter, which contains variables.
     pub ours: String,
 }
 
@@ -22,14 +22,14 @@ impl From<v1::TopicMap> for TopicMap {
 }
 
 impl View for TopicMap {
-    const COLUMNS: &'static [&'static str] = &["clients call", "what is"];
+    const COLUMNS: &'static [&'static str] = &["common_filter", "device_filter"];
 
     fn fields(&self) -> Vec<(&'static str, String)> {
-        vec![("clients call", self.theirs.clone()), ("what is", self.ours.clone())]
+        vec![("common_filter", self.theirs.clone()), ("device_filter", self.ours.clone())]
     }
 }
 
-/// A topic map was changed, or would be.
+/// The result of changing a topic map, or of its dry run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct TopicMapChange {
     /// The revision of the change. Null for a dry run.
@@ -64,10 +64,10 @@ impl TopicMapChange {
         match self.revision {
             Some(revision) => format!("changed; revision {revision}"),
             None => format!(
-                "dry run: {} of absent clients would end with {}; connected clients that subscribe to these topics would \
-                 connect again",
-                plural(self.sessions_away.unwrap_or_default(), "kept session"),
-                plural(self.messages_waiting.unwrap_or_default(), "waiting message")
+                "dry run: {} of offline clients would end, discarding {}; connected clients that \
+                 subscribe to these topics would have to reconnect",
+                plural(self.sessions_away.unwrap_or_default(), "persistent session"),
+                plural(self.messages_waiting.unwrap_or_default(), "queued message")
             ),
         }
     }

@@ -1,4 +1,4 @@
-//! `revoqctl access`: API tokens for the REST API.
+//! `revoqctl api-token`: API tokens for the REST API.
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -29,7 +29,7 @@ pub enum Command {
     },
 }
 
-/// The arguments of `access create`.
+/// The arguments of `api-token create`.
 #[derive(Debug, Args)]
 pub struct CreateArgs {
     /// The name of the API token
@@ -65,8 +65,8 @@ async fn remove(app: &mut App<'_>, name: &AdministratorName) -> Result<(), Error
     tokens.retain(|one| one.by_token && one.name == name.as_str());
     let api = match tokens.as_slice() {
         [] => {
-            let remedy = "`revoqctl access list` shows them";
-            return Err(Error::NotFound { what: "program", value: name.to_string(), remedy });
+            let remedy = "`revoqctl api-token list` shows the existing tokens";
+            return Err(Error::NotFound { what: "API token", value: name.to_string(), remedy });
         }
         // Without its tenant, the name could refer to a cluster-wide administrator.
         [only] if namesakes > 1 => app.api()?.limited_to(only.tenant.parse().ok()),
@@ -74,7 +74,7 @@ async fn remove(app: &mut App<'_>, name: &AdministratorName) -> Result<(), Error
         several if several.iter().any(|token| token.tenant.is_empty()) => app.api()?,
         _ => return Err(Error::Usage(format!("several tenants have an API token {name}: give --tenant"))),
     };
-    administrator::remove(app, &api, name).await
+    administrator::remove(app, &api, "API token", name).await
 }
 
 async fn create(app: &mut App<'_>, arguments: CreateArgs) -> Result<(), Error> {

@@ -98,7 +98,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
         }
         Command::Remove { name } => {
             let api = app.api()?;
-            remove(app, &api, &name).await
+            remove(app, &api, "administrator", &name).await
         }
     }
 }
@@ -108,12 +108,18 @@ pub(super) async fn all(app: &mut App<'_>) -> Result<v1::ListAdministratorsRespo
     app.api()?.read(v1::ListAdministratorsRequest {}, call).await
 }
 
-pub(super) async fn remove(app: &mut App<'_>, api: &Api, name: &AdministratorName) -> Result<(), Error> {
+/// Removes an administrator or API token. `noun` says which, for the output.
+pub(super) async fn remove(
+    app: &mut App<'_>,
+    api: &Api,
+    noun: &str,
+    name: &AdministratorName,
+) -> Result<(), Error> {
     let request = v1::RemoveAdministratorRequest { name: name.to_string() };
     let call = |channel, request| async move { AdministratorsClient::new(channel).remove(request).await };
     api.expect_scope().await?;
     let answer = api.change(request, call).await?;
-    let text = format!("administrator {name} removed; revision {}\n", answer.revision);
+    let text = format!("{noun} {name} removed; revision {}\n", answer.revision);
     app.screen.either(&Change::from(answer), || text)
 }
 
@@ -160,7 +166,7 @@ async fn issue(app: &mut App<'_>, arguments: &IssueArgs) -> Result<(), Error> {
         issued.certificate_pem = Some(certificate);
     } else {
         issued.bundle = Some(bundle);
-        app.note("The key below is not shown again: keep this in a file that only you can read.");
+        app.note("The key below is not shown again: save this bundle in a file that only you can read.");
     }
     app.screen.either(&issued, || text)
 }

@@ -11,7 +11,7 @@ use crate::app::App;
 use crate::error::Error;
 use crate::parse::{self, Target};
 
-/// `--limit`.
+/// The `--limit` option.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct LimitArg {
     /// List at most this many entries [default: all]
@@ -21,7 +21,7 @@ pub struct LimitArg {
 
 /// The arguments that identify one certificate.
 #[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Which certificate")]
+#[command(next_help_heading = "Certificate selectors")]
 pub struct CertificateArgs {
     /// The certificate's id or SHA-256 fingerprint, or a PEM or DER file that contains it
     #[arg(value_name = "CERTIFICATE")]
@@ -86,7 +86,7 @@ pub struct SelectorArgs {
 
 /// Selectors of more than one certificate.
 #[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Which certificates")]
+#[command(next_help_heading = "Bulk selectors")]
 pub struct ManyArgs {
     /// Select this device, including all its credentials
     #[arg(long)]
@@ -176,7 +176,7 @@ fn one_of(mut choices: Vec<Target>, flags: &str) -> Result<Option<Target>, Error
         let named: Vec<String> = choices.iter().map(ToString::to_string).collect();
         let named = named.join("; ");
         return Err(Error::Usage(format!(
-            "more than one thing is selected ({named}): give only one of {flags}"
+            "more than one selector is given ({named}): give only one of {flags}"
         )));
     }
     Ok(choices.pop())
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flag_selects() {
+    fn each_selector_flag_yields_its_target() {
         let id = "00112233445566778899aabbccddeeff";
         let fingerprint = "ab".repeat(32);
         for (line, expected) in [
@@ -241,9 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together() {
+    fn conflicting_and_invalid_selectors_are_rejected() {
         for (line, expected) in [
-            ("--device a --label b=c", "more than one thing is selected (device default/a; label b=c"),
+            ("--device a --label b=c", "more than one selector is given (device default/a; label b=c"),
             ("--tenant-all --authority x", "more than one"),
             ("--serial 5", "--issuer"),
             ("--issuer CN=a", "--serial"),

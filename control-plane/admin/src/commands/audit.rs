@@ -81,7 +81,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             let verified = chain.finish(arguments.expect_last.as_deref())?;
             let Verified { entries, first, last, last_hash } = &verified;
             app.screen.either(&verified, || {
-                format!("{entries} entries verified, {first} to {last}\nhash of the last: {last_hash}\n")
+                format!("{entries} entries verified, {first} to {last}\nlast hash: {last_hash}\n")
             })
         }
     }
@@ -164,8 +164,8 @@ async fn verify_live(api: &Api, chain: &mut Chain) -> Result<(), Error> {
         let page = log.page(after, PAGE_SIZE).await?;
         if !page.tenant.is_empty() {
             return Err(Error::Usage(format!(
-                "you see entries about tenant {} alone, and a part of the log proves nothing: ask an administrator of the whole \
-                 cluster",
+                "you can read only the entries of tenant {}, and a partial log cannot be verified: ask a \
+                 cluster administrator",
                 page.tenant
             )));
         }
@@ -226,7 +226,7 @@ impl Chain {
         if let Some(expected) = expected_last.filter(|expected| !expected.eq_ignore_ascii_case(&last_hash)) {
             let reason = format!(
                 "the last entry, {last}, has hash {last_hash} and not {expected}: entries are missing \
-                                  at the end, or more have come"
+                 at the end, or new ones were appended"
             );
             return Err(Error::Audit(reason));
         }

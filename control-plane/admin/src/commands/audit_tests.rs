@@ -7,10 +7,10 @@ use revoq_proto::v1;
 use tempfile::TempDir;
 
 use super::audit::Chain;
-use crate::view::{AuditEntry as View, List};
+use crate::view::{AuditEntry as ExportedEntry, List};
 
 /// A log of `count` entries, as the cluster would have written it.
-fn log(count: u64) -> Vec<View> {
+fn log(count: u64) -> Vec<ExportedEntry> {
     let mut previous_hash = GENESIS;
     let entry = |number: u64| {
         let mut entry = AuditEntry {
@@ -30,15 +30,15 @@ fn log(count: u64) -> Vec<View> {
         };
         entry.hash = hash(&entry);
         previous_hash = entry.hash;
-        View::from(v1::AuditEntry::from(&entry))
+        ExportedEntry::from(v1::AuditEntry::from(&entry))
     };
     (1..=count).map(entry).collect()
 }
 
-fn export(folder: &TempDir, name: &str, entries: &[View]) -> PathBuf {
+fn export(folder: &TempDir, name: &str, entries: &[ExportedEntry]) -> PathBuf {
     let path = folder.path().join(name);
     let list = List { revision: Some(9), items: entries.to_vec() };
-    std::fs::write(&path, serde_json::to_string_pretty(&list).expect("views serialize")).expect("written");
+    std::fs::write(&path, serde_json::to_string_pretty(&list).expect("serializable")).expect("written");
     path
 }
 
@@ -52,36 +52,36 @@ fn verify(paths: &[PathBuf]) -> Result<u64, String> {
 }
 
 #[test]
-fn whole_exports_verify() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn intact_exports_verify() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let all = log(10);
     let (one, two) = (export(&folder, "1.json", &all[..6]), export(&folder, "2.json", &all[6..]));
     assert_eq!(verify(&[one.clone(), two.clone()]), Ok(10));
-    assert_eq!(verify(std::slice::from_ref(&two)), Ok(4), "a part by itself is whole");
+    assert_eq!(verify(std::slice::from_ref(&two)), Ok(4), "a contiguous part verifies on its own");
     let error = verify(&[two, one]).expect_err("the wrong order");
     assert!(error.contains("entry 1 stands where entry 11 should"), "{error}");
 }
 
 #[test]
-fn the_end_can_be_pinned() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn the_expected_last_hash_detects_truncation() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let all = log(5);
     let mut chain = Chain::default();
-    chain.add_file(&export(&folder, "cut.json", &all[..4])).expect("whole as far as it goes");
-    chain.finish(Some(&all[3].hash.to_uppercase())).expect("that is its end");
+    chain.add_file(&export(&folder, "cut.json", &all[..4])).expect("an intact prefix");
+    chain.finish(Some(&all[3].hash.to_uppercase())).expect("the hash of its last entry");
     let error = chain.finish(Some(&all[4].hash)).expect_err("the last entry is gone").to_string();
     assert!(error.contains("missing at the end"), "{error}");
 }
 
 #[test]
-fn every_tampering_is_found() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let tampered = |change: &dyn Fn(&mut Vec<View>)| {
+fn every_kind_of_tampering_is_detected() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let tampered = |change: &dyn Fn(&mut Vec<ExportedEntry>)| {
         let mut entries = log(5);
         change(&mut entries);
         verify(&[export(&folder, "t.json", &entries)]).expect_err("tampered with")
     };
-    let fields: [fn(&mut View); 12] = [
+    let fields: [fn(&mut ExportedEntry); 12] = [
         |e| e.number = 7,
         |e| e.revision += 1,
         |e| e.time = 5.into(),
@@ -101,7 +101,7 @@ fn every_tampering_is_found() {
     }
     assert!(tampered(&|entries| drop(entries.remove(2))).contains("entry 4 stands where entry 3 should"));
     assert!(tampered(&|entries| entries.swap(1, 2)).contains("entry 3 stands where entry 2 should"));
-    let moved_text = |entries: &mut Vec<View>| {
+    let moved_text = |entries: &mut Vec<ExportedEntry>| {
         let last = entries[1].subject.pop().expect("not empty");
         entries[1].before.insert(0, last);
     };
@@ -111,8 +111,8 @@ fn every_tampering_is_found() {
 }
 
 #[test]
-fn what_is_no_export() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn files_that_are_not_exports_are_rejected() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("x.json");
     for content in ["", "{}", "[]", "{\"items\":[{\"number\":1}]}"] {
         std::fs::write(&path, content).expect("written");
@@ -122,8 +122,8 @@ fn what_is_no_export() {
 }
 
 #[test]
-fn exports_verify_in_each_form_in_which_they_are_saved() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn exports_with_a_bom_crlf_or_utf16_verify() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let path = export(&folder, "x.json", &log(3));
     let text = std::fs::read_to_string(&path).expect("own output");
     let marked = format!("\u{feff}{text}").replace('\n', "\r\n");
@@ -131,6 +131,6 @@ fn exports_verify_in_each_form_in_which_they_are_saved() {
         std::fs::write(&path, saved).expect("written");
         assert_eq!(verify(std::slice::from_ref(&path)), Ok(3));
     }
-    let error = verify(&[PathBuf::from("/dev/zero")]).expect_err("it never ends");
+    let error = verify(&[PathBuf::from("/dev/zero")]).expect_err("endless input");
     assert!(error.contains("/dev/zero: this is a device"), "{error}");
 }

@@ -168,7 +168,7 @@ async fn trust(app: &mut App<'_>, arguments: TrustArgs) -> Result<(), Error> {
     let mut certificates = files::read_certificates(&arguments.certificate)?;
     if certificates.len() > 1 {
         let remedy =
-            format!("it holds {} certificates; give that of the authority alone", certificates.len());
+            format!("the file contains {} certificates; give only the authority's", certificates.len());
         return Err(Error::value("--certificate", &arguments.certificate.display().to_string(), remedy));
     }
     let der = certificates.remove(0);
@@ -185,8 +185,8 @@ async fn trust(app: &mut App<'_>, arguments: TrustArgs) -> Result<(), Error> {
     app.screen.either(&created, || {
         let linked = plural(created.linked.unwrap_or_default(), "registered certificate");
         format!(
-            "{}\nIt signed {linked}. What it signed falls with it: suspending, revoking or deleting the authority refuses\n\
-             those certificates and cuts their sessions. {}\n",
+            "{}\nIt signed {linked}. Suspending, revoking or deleting the authority rejects\n\
+             every certificate that it signed and cuts their sessions. {}\n",
             details(&created.authority),
             let_in(arguments.registration)
         )
@@ -197,12 +197,13 @@ async fn trust(app: &mut App<'_>, arguments: TrustArgs) -> Result<(), Error> {
 fn let_in(registration: Registration) -> &'static str {
     match registration {
         Registration::Required => {
-            "Its devices are let in once their certificates are registered:\n`revoqctl certificate register DEVICE FILE`."
+            "Its devices can connect once their certificates are registered:\n\
+             `revoqctl certificate register DEVICE FILE`."
         }
         Registration::OnFirstUse => "Its devices are registered when they first connect.",
         Registration::OnApproval => {
-            "Its devices are registered when they first connect, and let in\n\
-             once you approve them: `revoqctl session refused` says how."
+            "Its devices are registered when they first connect, and accepted\n\
+             once you approve them: `revoqctl session refused` shows how."
         }
     }
 }
@@ -229,7 +230,7 @@ async fn list(app: &App<'_>) -> Result<v1::ListAuthoritiesResponse, Error> {
 
 async fn find(app: &App<'_>, wanted: &NameArgs) -> Result<v1::Authority, Error> {
     let all = list(app).await?.authorities;
-    let remedy = "`revoqctl authority list` shows those of the tenant; mind --tenant";
+    let remedy = "`revoqctl authority list` shows the tenant's authorities; check --tenant";
     let missing = || Error::NotFound { what: "authority", value: wanted.name.to_string(), remedy };
     all.into_iter().find(|authority| authority.name == wanted.name.as_str()).ok_or_else(missing)
 }

@@ -253,7 +253,7 @@ impl Folder<'_> {
             after = last.number;
             let list = List::<AuditEntry>::new(page.revision, page.entries);
             let text =
-                serde_json::to_string(&list).expect("views have string keys and no failing serializers");
+                serde_json::to_string(&list).expect("output types always serialize");
             files::write(&path, &text, files::PRIVATE, true)?;
             app.note(&format!("written to {}", path.display()));
             if after >= page.last {
@@ -291,7 +291,7 @@ impl Folder<'_> {
         Ok(backups)
     }
 
-    /// The audit log is kept as far back as the oldest backup needs it.
+    /// Deletes all but the newest `keep` backups, and the exports that the remaining backups do not need.
     fn prune(&self, keep: usize) -> Result<(), Error> {
         let mut backups = self.backups()?;
         let kept = backups.split_off(backups.len().saturating_sub(keep));

@@ -79,7 +79,7 @@ pub struct Selected<A: Args> {
 
 /// A value of `--state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[expect(missing_docs, reason = "as in `State`")]
+#[expect(missing_docs, reason = "documented on `State`")]
 pub enum StateName {
     Inactive,
     Active,
@@ -185,6 +185,6 @@ async fn explain_one(api: &Api, selector: v1::Selector) -> Result<Explanation, E
 }
 
 fn text(explanation: &Explanation) -> String {
-    let verdict = if explanation.allowed { "would be let in" } else { "would be refused" };
+    let verdict = if explanation.allowed { "would be accepted" } else { "would be rejected" };
     format!("{}{verdict} (at revision {})\n", rows(&explanation.checks), explanation.revision)
 }

@@ -9,7 +9,7 @@ use crate::view::Change;
 /// Waits for the fence if requested, and prints the change. The table format uses `text`.
 ///
 /// # Errors
-/// [`Error::Unconfirmed`] or [`Error::Unwatched`]. The change is still committed and printed.
+/// [`Error::Unconfirmed`] or [`Error::FenceUnavailable`]. The change is still committed and printed.
 pub(super) async fn show(
     app: &mut App<'_>,
     api: &Api,

@@ -208,7 +208,7 @@ async fn restore(app: &mut App<'_>) -> Result<(), Error> {
     let restored = Restored { replica: answer.replica, revision: answer.revision };
     app.screen.either(&restored, || {
         let Restored { replica, revision } = &restored;
-        format!("replica {replica} starts again, and goes on alone from revision {revision}\n")
+        format!("replica {replica} restarts as the only replica, from revision {revision}\n")
     })
 }
 

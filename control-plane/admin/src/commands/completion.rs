@@ -16,7 +16,7 @@ pub struct CompletionArgs {
 
 /// The supported shells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[expect(missing_docs, reason = "they are known by these names")]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Shell {
     Bash,
     Zsh,

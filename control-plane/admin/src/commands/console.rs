@@ -21,7 +21,7 @@ struct Link {
 pub async fn run(app: &mut App<'_>) -> Result<(), Error> {
     let call = |channel, request| async move { AdministratorsClient::new(channel).sign_in(request).await };
     let v1::SignInResponse { link, not_after_ms } = app.api()?.change(v1::SignInRequest {}, call).await?;
-    app.note("Open this within a minute. It works once, and signs you in for up to 8 hours.");
+    app.note("Open this link within a minute. It works once, and signs you in for up to 8 hours.");
     let text = format!("{link}\n");
     app.screen.either(&Link { link, not_after: not_after_ms.into() }, || text)
 }

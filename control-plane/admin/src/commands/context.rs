@@ -152,7 +152,7 @@ fn add(app: &App<'_>, contexts: &mut Contexts, arguments: AddArgs) -> Result<(),
     if contexts.contexts.contains_key(&arguments.name) && !arguments.replace {
         return Err(Error::Context {
             place: format!("context {:?}", arguments.name),
-            reason: "exists already".to_owned(),
+            reason: "already exists".to_owned(),
             remedy: "choose another name, or give --replace".to_owned(),
         });
     }
@@ -160,7 +160,7 @@ fn add(app: &App<'_>, contexts: &mut Contexts, arguments: AddArgs) -> Result<(),
         return Err(Error::value(
             "NAME",
             &arguments.name,
-            "a name that looks like a path would be taken for a file",
+            "a context name must not be empty, contain `/` or end in `.toml`",
         ));
     }
     let mut bundle = match (&arguments.bundle, &arguments.authority, &arguments.certificate, &arguments.key) {

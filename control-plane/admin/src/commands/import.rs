@@ -39,13 +39,13 @@ pub struct ImportArgs {
     /// If a row names no device, name it with this prefix followed by the username [default: no prefix]
     #[arg(long, value_name = "PREFIX")]
     pub device_prefix: Option<DeviceName>,
-    /// The list has a row of column titles [default: detect it]
+    /// The list has a header row [default: detect it]
     #[arg(long, conflicts_with = "no_header")]
     pub header: bool,
-    /// The list has no row of column titles: every row is a login
+    /// The list has no header row: every row is a login
     #[arg(long)]
     pub no_header: bool,
-    /// The columns in order, such as username,password,ignore,device [default: by their titles]
+    /// The columns in order, such as username,password,ignore,device [default: from the header]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", ignore_case = true)]
     pub columns: Vec<Column>,
     /// Replace existing passwords, and cut their sessions [default: skip them]
@@ -69,7 +69,7 @@ impl ImportArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// [`Error::File`], [`Error::List`], [`Error::Import`], [`Error::Value`] and [`Error::Status`].
+/// [`Error::File`], [`Error::PasswordList`], [`Error::Import`], [`Error::Value`] and [`Error::Status`].
 pub(super) async fn run(app: &mut App<'_>, arguments: &ImportArgs) -> Result<(), Error> {
     check_iterations(arguments.iterations)
         .map_err(|error| Error::value("--iterations", &error.value, error.rule))?;
@@ -103,12 +103,12 @@ fn remark(app: &mut App<'_>, list: &PasswordList) {
         let columns: Vec<_> = list.columns.iter().filter_map(ValueEnum::to_possible_value).collect();
         let columns = columns.iter().map(PossibleValue::get_name).collect::<Vec<_>>().join(",");
         app.note(&format!(
-            "Line {line} names the columns and is not imported. They are read as with --columns {columns}."
+            "Line {line} is the header and is not imported. Using --columns {columns}."
         ));
     }
     if let Some(first) = list.skipped.first() {
         let lines = plural(list.skipped.len() as u64, "line");
-        app.note(&format!("Skipped {lines} above the column titles or repeating them, first line {first}."));
+        app.note(&format!("Skipped {lines} above the header or repeating it, starting at line {first}."));
     }
     let has_space =
         |entry: &&Entry| matches!(&entry.secret, Secret::Password(password) if password.trim() != password);
@@ -116,10 +116,10 @@ fn remark(app: &mut App<'_>, list: &PasswordList) {
     if let Some(Entry { line, .. }) = spaces.next() {
         let more = match spaces.count() {
             0 => String::new(),
-            more => format!(", and so do {more} more"),
+            more => format!(" The same applies to {more} more."),
         };
         app.note(&format!(
-            "The password in line {line} begins or ends with a space, which is part of it{more}."
+            "The password in line {line} begins or ends with a space, which is part of the password.{more}"
         ));
     }
 }

@@ -57,7 +57,7 @@ pub struct WhatArgs {
     pub alternative_names: Vec<String>,
     /// Write cert.pem, chain.pem and, for a new key, key.pem (mode 0600) to this directory instead of
     /// printing them
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     pub out: Option<PathBuf>,
     /// Overwrite existing files
     #[arg(long, requires = "out")]
@@ -155,7 +155,7 @@ impl<'a> Destination<'a> {
         if let Some(path) = names.iter().map(|name| folder.join(name)).find(|path| path.exists())
             && !what.replace
         {
-            let remedy = "this file exists; choose another folder or give --replace";
+            let remedy = "this file exists; choose another directory or give --replace";
             return Err(Error::value("--out", &path.display().to_string(), remedy));
         }
         let probe = folder.join(format!(".revoqctl.{}", std::process::id()));
@@ -201,7 +201,7 @@ fn print(app: &mut App<'_>, issued: &Issued) -> Result<(), Error> {
         app.note(details(&issued.certificate).trim_end());
     }
     if issued.key_pem.is_some() {
-        app.note("The private key is shown this once and stored nowhere.");
+        app.note("The private key is shown only once and is not stored.");
     }
     app.screen.either(issued, || issued.key_pem.clone().unwrap_or_default() + &issued.chain_pem)
 }
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alternative_names() {
+    fn alternative_names_need_a_known_type_and_a_value() {
         for good in ["DNS:a.example", "IP:10.0.0.1", "URI:urn:x:y", "email:a@b"] {
             assert_eq!(alternative_name(good), Ok(good.to_owned()));
         }

@@ -65,7 +65,7 @@ pub(super) async fn show(
     let is_live = live.as_ref().is_ok_and(|live| !live.items.is_empty());
     let (kept, reason) = match all_kept(&app.api()?, &client_id).await {
         Err(error) if is_live => {
-            app.note(&format!("kept sessions are not shown: {error}"));
+            app.note(&format!("persistent sessions are not shown: {error}"));
             (None, None)
         }
         found => found?,
@@ -85,7 +85,7 @@ pub(super) async fn show(
     };
     if live.items.is_empty() && !shows_kept {
         reason.into_iter().for_each(|reason| app.note(&reason));
-        let remedy = "`revoqctl session list` shows who is connected";
+        let remedy = "`revoqctl session list` shows the connected clients";
         return Err(Error::NotFound { what: "session of client", value: client_id, remedy });
     }
     let shown = Shown { live, kept };
@@ -156,12 +156,12 @@ pub(super) async fn purge(app: &mut App<'_>, arguments: PurgeArgs) -> Result<(),
             found.iter().map(|(_, session)| format!("{:?}", session.device.as_deref().unwrap_or("")));
         let owners = owners.collect::<Vec<_>>().join(", ");
         return Err(Error::Usage(format!(
-            "several devices have such a session: give --device, one of {owners}"
+            "several devices have a session with this client id: give --device with one of {owners}"
         )));
     }
     let Some((name, _)) = found.pop() else {
-        let remedy = "`revoqctl session show` lists a client's sessions; mind --tenant";
-        return Err(Error::NotFound { what: "kept session of client", value: client_id, remedy });
+        let remedy = "`revoqctl session show` lists a client's sessions; check --tenant";
+        return Err(Error::NotFound { what: "persistent session of client", value: client_id, remedy });
     };
     let request = v1::PurgeSessionRequest { disconnect, dry_run, ..name };
     if !dry_run && !yes && a_person_is_there() {
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_belong_to_a_device_or_to_nobody_known() {
+    fn the_owner_is_a_device_name_or_empty() {
         assert_eq!(owner("pump-7"), Ok(Owner("pump-7".to_owned())));
         assert_eq!(owner(""), Ok(Owner(String::new())));
         owner("default/pump-7").expect_err("a device is named without its tenant");

@@ -108,7 +108,7 @@ async fn follow(app: &mut App<'_>, arguments: FollowArgs) -> Result<(), Error> {
         if !is_transient(&status) || heard.elapsed() > api.timeout() {
             return Err(status.into());
         }
-        app.note(&format!("{address}: {}; going on elsewhere", status.message()));
+        app.note(&format!("{address}: {}; trying another replica", status.message()));
         sleep(RETRY_PAUSE).await;
     }
     Ok(())
@@ -129,7 +129,7 @@ async fn show(
                     *left = left.map(|left| left - 1);
                 }
                 Some(Update::LeftOut(count)) => {
-                    app.note(&format!("{} came too fast to be shown", plural(count, "message")));
+                    app.note(&format!("{} skipped by the rate limit", plural(count, "message")));
                 }
                 Some(Update::Nodes(nodes)) if nodes.missing.is_empty() => {
                     app.note("following the clients of all broker nodes");

@@ -49,7 +49,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
         Command::Cluster(command) => cluster::run(app, command).await,
         Command::Node(command) => node::run(app, command).await,
         Command::Administrator(command) => administrator::run(app, command).await,
-        Command::Access(command) => access::run(app, command).await,
+        Command::ApiToken(command) => access::run(app, command).await,
         Command::Console => console::run(app).await,
         Command::Tenant(command) => tenant::run(app, command).await,
         Command::Authority(command) => authority::run(app, command).await,

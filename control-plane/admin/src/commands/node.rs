@@ -16,7 +16,7 @@ use crate::progress::Progress;
 use crate::screen::rows;
 use crate::view::{NodeChange, Rebalance};
 
-/// How long `--wait` continues after the drain duration, for example until an unreachable node is given up.
+/// How long `--wait` continues after the drain duration, for example until an unreachable node is fenced.
 const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -57,7 +57,7 @@ pub enum Command {
 /// Runs the command.
 ///
 /// # Errors
-/// [`Error::Status`], [`Error::Occupied`].
+/// [`Error::Status`], [`Error::DrainTimeout`].
 pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     match command {
         Command::Drain { node, duration, wait } => drain(app, node, duration, wait).await,
@@ -65,7 +65,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             let call = |channel, request| async move { NodesClient::new(channel).undrain(request).await };
             let answer = app.api()?.change(v1::UndrainNodeRequest { node }, call).await?;
             let undrained = NodeChange { name: answer.name, revision: answer.revision, is_empty: None };
-            app.screen.either(&undrained, || format!("{} serves clients again\n", undrained.name))
+            app.screen.either(&undrained, || format!("{} accepts clients again\n", undrained.name))
         }
         Command::Rebalance { duration, dry_run } => {
             let request = v1::RebalanceRequest { duration_ms: ttl_ms(Some(duration)), dry_run };
@@ -85,7 +85,7 @@ async fn drain(app: &mut App<'_>, node: String, duration: Duration, wait: bool) 
     let drained = NodeChange { name, revision, is_empty };
     app.screen.either(&drained, || match is_empty {
         Some(true) => format!("{} is drained and has no sessions left\n", drained.name),
-        _ => format!("{} takes no new clients, and sends its own away\n", drained.name),
+        _ => format!("{} is draining: it rejects new clients and disconnects its own\n", drained.name),
     })?;
     if is_empty == Some(false) { Err(Error::Occupied { node: drained.name }) } else { Ok(()) }
 }

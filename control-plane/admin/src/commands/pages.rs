@@ -40,7 +40,7 @@ where
 mod tests {
     use super::*;
 
-    /// `total` numbers, in pages of at most 400.
+    /// Collects `total` numbers from pages of at most 400.
     async fn numbers(total: usize, limit: Option<usize>) -> Vec<usize> {
         let fetch = |size: u32, token: String| async move {
             let start = token.parse::<usize>().unwrap_or(0);
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_page_once() {
+    async fn each_item_is_collected_once_up_to_the_limit() {
         for (total, limit, expected) in [
             (0, None, 0),
             (400, None, 400),

@@ -119,7 +119,7 @@ async fn set(app: &mut App<'_>, arguments: &SetArgs) -> Result<(), Error> {
     let api = app.api()?;
     let password = read(arguments.password_file.as_deref())?;
     if password.trim() != password {
-        app.note("The password begins or ends with a space, which is part of it.");
+        app.note("The password begins or ends with a space, which is part of the password.");
     }
     let verifier = scram::verifier(&password, arguments.iterations)?;
     let v1::PasswordName { tenant, username } = arguments.name.wire(&app.tenant().await?);
@@ -153,7 +153,7 @@ fn read(file: Option<&Path>) -> Result<String, Error> {
     let mut text = files::read_text(file.unwrap_or(stdin))?;
     text.truncate(text.trim_end_matches('\n').len());
     if text.contains('\n') {
-        return Err(Error::value("password", "…", "the file has several lines; write the password alone"));
+        return Err(Error::value("password", "…", "the file has several lines; give only the password"));
     }
     Ok(text)
 }
@@ -166,10 +166,10 @@ fn ask() -> Result<String, Error> {
         typed.map_err(Error::file("read", Path::new("the terminal")))
     };
     let password = question("Password: ")?;
-    if question("Once more: ")? == password {
+    if question("Repeat the password: ")? == password {
         return Ok(password);
     }
-    Err(Error::value("password", "…", "the two are not the same; try again"))
+    Err(Error::value("password", "…", "the passwords do not match; try again"))
 }
 
 async fn list(app: &mut App<'_>, arguments: &ListArgs) -> Result<(), Error> {
@@ -219,8 +219,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_the_same_in_each_form_in_which_its_file_is_saved() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn password_files_are_read_regardless_of_encoding_and_line_ending() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("password");
         let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         for content in [
@@ -242,7 +242,7 @@ mod tests {
             let error = read(Some(&path)).expect_err(expected).to_string();
             assert!(error.contains(expected) && !error.contains("Secret"), "{error}");
         }
-        let device = read(Some(Path::new("/dev/zero"))).expect_err("it never ends").to_string();
+        let device = read(Some(Path::new("/dev/zero"))).expect_err("endless input").to_string();
         assert!(device.contains("/dev/zero: larger than 1 MiB"), "{device}");
     }
 }

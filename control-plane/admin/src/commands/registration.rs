@@ -35,7 +35,7 @@ impl Registration {
     /// Builds the first-use rule. Options that `naming` omits keep their values from `before`.
     ///
     /// # Errors
-    /// [`Error::Usage`] if templates are given with [`Registration::Required`], which creates no devices.
+    /// [`Error::Usage`] if templates are given with [`RegistrationMode::Required`], which creates no devices.
     pub fn rule(
         self,
         naming: NamingArgs,
@@ -44,7 +44,7 @@ impl Registration {
         let NamingArgs { device_name, label } = naming;
         if self == Registration::Required {
             if device_name.is_some() || !label.is_empty() {
-                let text = "--device-name and --label need the registration on-first-use or on-approval";
+                let text = "--device-name and --label require registration on-first-use or on-approval";
                 return Err(Error::Usage(text.to_owned()));
             }
             return Ok(None);

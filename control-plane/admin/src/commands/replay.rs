@@ -183,19 +183,20 @@ impl Replayed {
     /// files, so the last warning is unconditional.
     fn warnings(&self) -> Vec<String> {
         let general = format!(
-            "a credential that the lost cluster denied after audit entry {} may be valid again; if there is one, deny it now",
+            "a credential that the lost cluster denied after audit entry {} may be valid again; if there is \
+             one, deny it now",
             self.until
         );
         self.failure().into_iter().chain([general]).collect()
     }
 
     fn text(&self) -> String {
-        let until = format!("the lost cluster's audit log is in force up to entry {}", self.until);
+        let until = format!("the lost cluster's audit log is replayed up to entry {}", self.until);
         if self.finished {
-            return format!("{until}; devices are let in\n");
+            return format!("{until}; devices can connect\n");
         }
         if self.unfinished.is_empty() {
-            return format!("{until}; if there is no more, {OPEN}\n");
+            return format!("{until}; if there are no more entries, {OPEN}\n");
         }
         format!("{until}. Resolve these, then {OPEN}\n{}", rows(&self.unfinished))
     }

@@ -49,7 +49,7 @@ pub(super) async fn run(app: &mut App<'_>, resize: Resize) -> Result<(), Error> 
             app.api()?.change(v1::ResizeRequest { replicas }, call).await?
         }
     };
-    let text = format!("the cluster is to have {count} replicas; revision {}\n", answer.revision);
+    let text = format!("the cluster is resizing to {count} replicas; revision {}\n", answer.revision);
     app.screen.either(&Change::from(answer), || text)
 }
 

@@ -96,7 +96,7 @@ async fn list(app: &mut App<'_>, arguments: ListArgs) -> Result<(), Error> {
     list.next = (!request.after.is_empty()).then_some(request.after);
     app.screen.either(&list, || rows(&list.items))?;
     if let Some(next) = &list.next {
-        app.note(&format!("there may be more: --limit lists more, and --after {next:?} goes on from here"));
+        app.note(&format!("there may be more: raise --limit, or continue with --after {next:?}"));
     }
     Ok(())
 }
@@ -111,7 +111,7 @@ async fn delete(app: &mut App<'_>, arguments: DeleteArgs) -> Result<(), Error> {
     app.screen.either(&deleted, || deleted.summary() + "\n")
 }
 
-/// Deletes or counts page by page.
+/// Deletes the matching messages page by page, or only counts them in a dry run.
 async fn go_through(
     app: &mut App<'_>,
     api: &Api,
@@ -135,7 +135,7 @@ async fn go_through(
         let answer = answer.inspect_err(|_| {
             if !dry_run && deleted.messages > 0 {
                 app.note(&format!(
-                    "before this failed: {}; the same command deletes the rest",
+                    "{} before the failure; repeat the command to delete the rest",
                     deleted.summary()
                 ));
             }

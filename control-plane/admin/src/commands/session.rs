@@ -52,10 +52,16 @@ pub struct ListArgs {
     #[command(flatten)]
     pub selector: SelectorArgs,
     /// List only sessions with this client id
-    #[arg(long)]
+    #[arg(long, help_heading = "Session options")]
     pub client_id: Option<String>,
     /// List at most this many sessions; the total still counts all of them
-    #[arg(long, default_value_t = 1_000, value_name = "COUNT", value_parser = parse::number(1_u32, Some(10_000)))]
+    #[arg(
+        long,
+        default_value_t = 1_000,
+        value_name = "COUNT",
+        value_parser = parse::number(1_u32, Some(10_000)),
+        help_heading = "Session options"
+    )]
     pub limit: u32,
 }
 
@@ -66,7 +72,7 @@ pub struct DisconnectArgs {
     #[command(flatten)]
     pub selector: SelectorArgs,
     /// Disconnect the sessions with this client id
-    #[arg(long)]
+    #[arg(long, help_heading = "Session options")]
     pub client_id: Option<String>,
 }
 
@@ -88,7 +94,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             show(app, &list)?;
             let listed = list.items.len() as u64;
             if list.total > listed {
-                app.note(&format!("{listed} of {} sessions are listed; --limit lists more", list.total));
+                app.note(&format!("{listed} of {} sessions are listed; raise --limit for more", list.total));
             }
             Ok(())
         }
@@ -107,7 +113,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
             let call = |channel, request| async move { SessionsClient::new(channel).refused(request).await };
             let answer = app.api()?.read(v1::ListRefusalsRequest { limit }, call).await?;
             if !answer.missing.is_empty() {
-                app.note(&format!("did not answer: {}", answer.missing.join(", ")));
+                app.note(&format!("no response from {}", answer.missing.join(", ")));
             }
             let items = answer.refusals.into_iter().map(Refusal::from).collect();
             app.screen.list(&List { revision: None, items })
@@ -141,7 +147,7 @@ async fn disconnect(app: &mut App<'_>, arguments: DisconnectArgs) -> Result<(), 
     let selector = arguments.selector.optional(app).await?;
     if selector.is_some() == arguments.client_id.is_some() {
         return Err(Error::Usage(
-            "say which sessions: --client-id, or one of the selectors, not both".to_owned(),
+            "select the sessions with either --client-id or one selector".to_owned(),
         ));
     }
     let names_tenant = selector.as_ref().is_some_and(|target| target.selector.tenant().is_some());
@@ -163,6 +169,6 @@ async fn disconnect(app: &mut App<'_>, arguments: DisconnectArgs) -> Result<(), 
 
 fn note_missing(app: &mut App<'_>, missing: &[String]) {
     if !missing.is_empty() {
-        app.note(&format!("did not answer, their sessions are not included: {}", missing.join(", ")));
+        app.note(&format!("no response from {}; their sessions are not included", missing.join(", ")));
     }
 }

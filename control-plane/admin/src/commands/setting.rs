@@ -75,7 +75,7 @@ async fn get(app: &mut App<'_>, key: Option<String>) -> Result<(), Error> {
     let list = List::<Setting>::new(answer.revision, answer.settings);
     let Some(key) = key else { return app.screen.list(&list) };
     let found = list.items.into_iter().find(|setting| setting.key == key);
-    let remedy = "`revoqctl setting get` shows all of them";
+    let remedy = "`revoqctl setting get` shows all settings";
     app.screen.one(&found.ok_or(Error::NotFound { what: "setting", value: key, remedy })?)
 }
 
@@ -83,14 +83,14 @@ async fn set(app: &mut App<'_>, arguments: SetArgs) -> Result<(), Error> {
     let api = app.api()?;
     let value = arguments.value.unwrap_or_default();
     if value.is_empty() && !arguments.default {
-        return Err(Error::value("value", "", "give a value, or --default for the default"));
+        return Err(Error::value("value", "", "give a value, or --default to reset the setting"));
     }
     if arguments.dry_run {
         let request = v1::RehearseSettingRequest { key: arguments.key, value, limit: 0 };
         let call = |channel, request| async move { SettingsClient::new(channel).rehearse(request).await };
         let cut = SessionList::from(api.read(request, call).await?);
         session::show(app, &cut)?;
-        app.note(&format!("{} would be cut off; nothing was changed", plural(cut.total, "session")));
+        app.note(&format!("{} would be cut; nothing was changed", plural(cut.total, "session")));
         return Ok(());
     }
     let tenant = if is_per_tenant(&arguments.key) { app.scope().await? } else { None };

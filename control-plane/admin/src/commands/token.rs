@@ -112,7 +112,7 @@ async fn create(app: &mut App<'_>, arguments: &CreateArgs) -> Result<(), Error> 
     }
     app.screen.either(&created, || match &created.text {
         Some(text) => format!("{text}\n"),
-        None => format!("token {} of device {} is known now\n", created.token.id, arguments.device),
+        None => format!("token {} of device {} is imported\n", created.token.id, arguments.device),
     })
 }
 

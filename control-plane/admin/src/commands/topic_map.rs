@@ -42,8 +42,10 @@ pub struct ChangeArgs {
 #[derive(Debug, Args)]
 pub struct SetArgs {
     /// The common topic filter that devices use, such as v1/devices/me/#, or a built-in map: thingsboard
+    #[arg(value_name = "COMMON_FILTER")]
     pub theirs: String,
     /// The per-device topic filter to map it to, such as 'devices/${device}/#'
+    #[arg(value_name = "DEVICE_FILTER")]
     pub ours: Option<String>,
     /// The options of the change.
     #[command(flatten)]
@@ -54,6 +56,7 @@ pub struct SetArgs {
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
     /// The common topic filter that devices use, or the name of a built-in map
+    #[arg(value_name = "COMMON_FILTER")]
     pub theirs: String,
     /// The options of the change.
     #[command(flatten)]
@@ -63,7 +66,8 @@ pub struct DeleteArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// [`Error::Status`], [`Error::Value`], [`Error::Declined`], [`Error::Unconfirmed`], [`Error::Unwatched`].
+/// [`Error::Status`], [`Error::Value`], [`Error::Declined`], [`Error::Unconfirmed`],
+/// [`Error::FenceUnavailable`].
 pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
     match command {
         Command::Set(SetArgs { theirs, ours, how }) => {
@@ -73,7 +77,7 @@ pub async fn run(app: &mut App<'_>, command: Command) -> Result<(), Error> {
                 (None, None) => {
                     let names = READY_MADE.map(|(name, ..)| name).join(", ");
                     let remedy = format!(
-                        "give a second filter, such as 'devices/${{device}}/#'; without one there is {names}"
+                        "give a second filter, such as 'devices/${{device}}/#', or a built-in map: {names}"
                     );
                     return Err(Error::value("topic map", &theirs, remedy));
                 }

@@ -17,7 +17,7 @@ use crate::view::TransitionResult;
 
 /// The options that all transitions share.
 #[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "How")]
+#[command(next_help_heading = "Change options")]
 pub struct TransitionArgs {
     /// Count the affected credentials and live sessions, and change nothing
     #[arg(long, conflicts_with = "wait")]
@@ -46,6 +46,7 @@ pub struct Named<N: Args, A: Args> {
 
 /// [`TransitionArgs`] with a revocation reason.
 #[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Change options")]
 pub struct RevocationArgs {
     /// The RFC 5280 revocation reason: keyCompromise, superseded, cessationOfOperation ...
     #[arg(long, value_parser = parse::reason, default_value = "unspecified")]
@@ -58,7 +59,7 @@ pub struct RevocationArgs {
 /// Requests the transition, waits for the fence if `--wait` is given, and prints the result.
 ///
 /// # Errors
-/// [`Error::Status`], [`Error::Declined`], [`Error::Unconfirmed`], [`Error::Unwatched`].
+/// [`Error::Status`], [`Error::Declined`], [`Error::Unconfirmed`], [`Error::FenceUnavailable`].
 pub async fn run(
     app: &mut App<'_>,
     target: impl Into<Target>,
@@ -171,7 +172,7 @@ pub(super) fn confirm(app: &mut App<'_>, preview: &str) -> Result<(), Error> {
 /// Prints `preview`, and fails with [`Error::Declined`] unless the user types `yes`.
 pub(super) fn ask(app: &mut App<'_>, preview: &str) -> Result<(), Error> {
     app.note(preview);
-    app.note("Type yes to go on:");
+    app.note("Type yes to continue:");
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);
     if read.is_ok() && answer.trim() == "yes" { Ok(()) } else { Err(Error::Declined) }

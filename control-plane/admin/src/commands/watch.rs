@@ -40,7 +40,7 @@ pub async fn run(app: &mut App<'_>, arguments: &WatchArgs) -> Result<(), Error> 
         if !is_transient(&status) || position.heard.elapsed() > api.timeout() {
             return Err(status.into());
         }
-        app.note(&format!("{address}: {}; going on elsewhere", status.message()));
+        app.note(&format!("{address}: {}; trying another replica", status.message()));
         sleep(RETRY_PAUSE).await;
     }
     Ok(())

@@ -38,10 +38,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_values() {
+    fn labels_need_a_valid_key_and_value() {
         let (key, value) = label("site=berlin-3").expect("valid");
         assert_eq!((key.as_ref(), value.as_ref()), ("site", "berlin-3"));
-        assert_eq!(label("site=").expect("an empty value is one").1.as_ref(), "");
+        assert_eq!(label("site=").expect("an empty value is valid").1.as_ref(), "");
         assert!(label("site").expect_err("no =").contains("KEY=VALUE"));
         for bad in ["=x", "a b=c", "a=b=c", "a=ü"] {
             label(bad).expect_err(bad);
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_templates() {
+    fn label_templates_are_validated() {
         let (key, template) = label_template("site=line-${dn.L}").expect("valid");
         assert_eq!((key.as_ref(), template.to_string().as_str()), ("site", "line-${dn.L}"));
         for bad in ["site", "a b=${cn}", "site=${", "site=${nothing}"] {
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_alone() {
+    fn a_bare_key_has_no_value() {
         let (key, value) = label_or_key("service").expect("any value");
         assert_eq!((key.as_ref(), value), ("service", None));
         assert_eq!(label_or_key("service=").expect("the empty value").1.expect("a value").as_ref(), "");

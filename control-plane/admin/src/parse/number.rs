@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_number_of_the_range_is_told_which_is() {
+    fn errors_state_the_valid_range() {
         let limited = number(1_u32, Some(500));
         assert_eq!((limited("500"), number(0_u64, None)(" 0 ")), (Ok(500), Ok(0)));
         for text in ["0", "501", "-1", "all", "", "99999999999"] {

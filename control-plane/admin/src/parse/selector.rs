@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_fingerprints_and_nothing_else() {
+    fn ids_and_fingerprints_parse_and_other_text_is_rejected() {
         let id = "00112233445566778899aabbccddeeff";
         assert_eq!(certificate(id).expect("an id").to_string(), format!("certificate {id}"));
         let colons = ["AB"; 32].join(":");
@@ -87,8 +87,8 @@ mod tests {
     }
 
     #[test]
-    fn files_that_hold_no_certificate() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+    fn files_without_a_certificate_are_rejected() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("file.pem");
         for (content, expected) in [
             (String::new(), "empty"),
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn issuers() {
+    fn issuers_parse_from_distinguished_names() {
         let named = issuer("CN=a,O=b").expect("a name");
         assert_eq!((named.issuer, named.certificate), (Issuer::Text("CN=a,O=b".to_owned()), Vec::new()));
         assert_eq!(issuer("issuer=CN = a").expect("as openssl prints it").text, "CN = a");
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons() {
+    fn reasons_ignore_case_and_dashes() {
         for text in ["keyCompromise", "key-compromise", "KEYCOMPROMISE"] {
             assert_eq!(reason(text).expect(text), RevocationReason::KeyCompromise);
         }

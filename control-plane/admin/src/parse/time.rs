@@ -5,7 +5,7 @@ use revoq_credentials::{Millis, duration};
 use revoq_view::written_time;
 
 const EXPECTED: &str = "expected RFC 3339 (2026-03-01T12:00:00Z), a UTC date or time (2026-03-01, \
-                        2026-03-01 12:00), now, or how long ago (90m ago)";
+                        2026-03-01 12:00), now, or a relative time (90m ago)";
 
 /// Reads the wall clock, for relative times.
 #[must_use]
@@ -40,9 +40,9 @@ pub fn later(text: &str, now: Millis) -> Result<Millis, String> {
     let from_now = duration::parse(text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
     let time = match from_now {
         Some(from_now) => now.plus(from_now),
-        None => instant(text, now).map_err(|error| format!("{error}, or how long from now (90d)"))?,
+        None => instant(text, now).map_err(|error| format!("{error}, or a duration from now (90d)"))?,
     };
-    if time > now { Ok(time) } else { Err("that has passed; give a time that is to come".to_owned()) }
+    if time > now { Ok(time) } else { Err("that time has passed; give a future time".to_owned()) }
 }
 
 #[cfg(test)]
@@ -52,7 +52,7 @@ mod tests {
     const NOW: Millis = Millis(1_790_000_000_000);
 
     #[test]
-    fn points_in_time() {
+    fn absolute_and_relative_times_parse() {
         let table = [
             ("2026-03-01T12:00:00Z", 1_772_366_400_000),
             ("2026-03-01T12:00:00.250Z", 1_772_366_400_250),
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn times_to_come() {
+    fn future_times_parse_and_past_times_are_rejected() {
         assert_eq!(later("90d", NOW), Ok(NOW.plus(90 * 86_400_000)));
         assert_eq!(later("2036-03-01", NOW), instant("2036-03-01", NOW));
         assert!(later("2026-03-01", NOW).is_err_and(|error| error.contains("has passed")));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_point_in_time() {
+    fn invalid_times_are_rejected() {
         for text in
             ["", "yesterday", "2026-13-01", "2026-02-30", "2026-03-01T12:00", "5", "-1h ago", "9999y ago"]
         {

@@ -42,7 +42,7 @@ pub(super) struct Fields<'a> {
 }
 
 impl Columns {
-    /// The columns that a header names, unless `given` overrides them.
+    /// Takes the columns from a header, unless `given` overrides them.
     pub(super) fn with_header(header: &Row, given: &[Column]) -> Result<Columns, String> {
         let order = if given.is_empty() { titled(&header.titles)? } else { given.to_vec() };
         let password = order.iter().zip(&header.titles).find(|(column, _)| **column == Column::Password);
@@ -50,8 +50,8 @@ impl Columns {
         Columns { dialect: header.dialect, width: header.width.max(order.len()), order, is_hashed }.checked()
     }
 
-    /// The `given` columns, or else the default ones. The first row shows whether there is one for the
-    /// device.
+    /// Uses the `given` columns, or else the default order. The first row shows whether there is a device
+    /// column.
     pub(super) fn without_header(rows: &[Line<'_>], given: &[Column]) -> Result<Columns, String> {
         let dialect = Dialect::detect(rows)?;
         let count =
@@ -68,7 +68,7 @@ impl Columns {
             );
         }
         if self.dialect.separator == ':' && self.order != DEFAULT_ORDER[..2] {
-            return Err("with a `:` between them, the columns are username and password: use `,` for others"
+            return Err("with `:` as the separator, only username and password are read: use `,` instead"
                 .to_owned());
         }
         Ok(self)
@@ -84,15 +84,14 @@ impl Columns {
         self.has_ignored() && self.dialect.fields(row) == Err(UNCLOSED)
     }
 
-    /// The values of a row.
+    /// Extracts the values of a row.
     pub(super) fn read<'a>(&self, row: &'a str) -> Result<Fields<'a>, String> {
         let mut fields = self.dialect.fields(row)?;
         // An unquoted separator in a password would move the rest of it into an ignored column.
         let is_shifted = self.has_ignored() && fields.len() > self.width;
         if is_shifted || fields.iter().skip(self.order.len()).any(|field| !field.is_empty()) {
             return Err(format!(
-                "there are more columns than expected: put a password that has a {} between quotation marks, or \
-                 {NAME_THEM}",
+                "there are more columns than expected: quote any password that contains a {}, or {NAME_THEM}",
                 self.dialect.name()
             ));
         }
@@ -109,7 +108,7 @@ impl Columns {
     }
 }
 
-/// The columns that these titles name.
+/// Maps the titles of a header to columns.
 fn titled(titles: &[Title]) -> Result<Vec<Column>, String> {
     let password = only(titles, &[Title::Password, Title::Hash, Title::Secret], "password")?;
     let device = only(titles, &[Title::Device], "device")?;
@@ -120,7 +119,7 @@ fn titled(titles: &[Title]) -> Result<Vec<Column>, String> {
         (Some(username), None, 2) => (username, 1 - username),
         (None, Some(password), 2) => (1 - password, password),
         (None, None, 2) => (0, 1),
-        _ => return Err(format!("the titles do not show where username and password are: {NAME_THEM}")),
+        _ => return Err(format!("the header does not identify username and password: {NAME_THEM}")),
     };
     // In `device,name,password` the name may be a description.
     if titles[username] == Title::Name && device.is_some_and(|device| device < username) {
@@ -134,7 +133,7 @@ fn titled(titles: &[Title]) -> Result<Vec<Column>, String> {
     Ok(order)
 }
 
-/// The column with the first of the `preferred` titles that occurs.
+/// Returns the index of the first `preferred` title that occurs. Fails if that title occurs more than once.
 fn only(titles: &[Title], preferred: &[Title], what: &str) -> Result<Option<usize>, String> {
     let Some(title) = preferred.iter().find(|title| titles.contains(title)) else { return Ok(None) };
     if titles.iter().filter(|other| *other == title).count() > 1 {

@@ -6,10 +6,10 @@ use std::borrow::Cow;
 pub(super) const SEPARATORS: [char; 4] = ['\t', ';', ',', ':'];
 
 /// The error for a quoted field that does not end on its line.
-pub(super) const UNCLOSED: &str = "a column begins with a quotation mark and does not end with one: put it between \
-                                   quotation marks, and write each that belongs to it twice";
-const TEXT_AFTER_QUOTE: &str = "a column begins with a quotation mark and has text after the closing one: put it between \
-                                quotation marks, and write each that belongs to it twice";
+pub(super) const UNCLOSED: &str = "a field has no closing quote: enclose the whole field in quotes, and \
+                                   double any quote inside it";
+const TEXT_AFTER_QUOTE: &str = "a field has text after its closing quote: enclose the whole field in quotes, \
+                                and double any quote inside it";
 
 /// A line with its number.
 #[derive(Clone, Copy)]
@@ -19,14 +19,14 @@ pub(super) struct Line<'a> {
     pub(super) text: &'a str,
 }
 
-/// All lines that are not empty, including comments.
+/// Returns all lines that are not empty, including comments.
 pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
     let lines = text.lines().enumerate().map(|(index, text)| Line { number: index + 1, text });
     lines.filter(|line| !is_empty(line.text))
 }
 
-/// Spreadsheets write the separators of an empty row, and `sep=;` for their own use. Text copied from
-/// Markdown has a code fence.
+/// Whether a line has no data. Spreadsheets write an empty row as separators only, and may add a `sep=;`
+/// line. Text copied from Markdown has a code fence.
 fn is_empty(line: &str) -> bool {
     if line.strip_prefix("```").is_some_and(|language| language.chars().all(char::is_alphabetic)) {
         return true;
@@ -58,13 +58,12 @@ impl Dialect {
         let found: Vec<Dialect> =
             counts.into_iter().filter(|(_, count)| *count == most).map(|(found, _)| found).collect();
         match found[..] {
-            [] => Err("there is nothing between username and password: write `username:password`".to_owned()),
+            [] => Err("no separator between username and password: write `username:password`".to_owned()),
             [dialect] => Ok(dialect),
             [first, ..] => {
                 let found: Vec<String> = found.into_iter().map(Dialect::name).collect();
                 Err(format!(
-                    "{} could each stand between username and password: say which by a line above, such as \
-                     `username{}password`",
+                    "{} could each be the separator: add a header line, such as `username{}password`",
                     found.join(" and "),
                     first.separator
                 ))
@@ -83,7 +82,7 @@ impl Dialect {
         if self.separator == '\t' { "tab".to_owned() } else { format!("`{}`", self.separator) }
     }
 
-    /// The fields of a data row.
+    /// Splits a data row into fields.
     pub(super) fn fields(self, line: &str) -> Result<Vec<Cow<'_, str>>, &'static str> {
         if self.separator != ':' {
             return self.quotable_fields(line);
@@ -91,7 +90,7 @@ impl Dialect {
         Ok(line.splitn(2, self.separator).map(|field| Cow::Borrowed(self.unpadded(field))).collect())
     }
 
-    /// Fields that may be quoted as in RFC 4180.
+    /// Splits a line into fields, which may be quoted as in RFC 4180.
     pub(super) fn quotable_fields(self, line: &str) -> Result<Vec<Cow<'_, str>>, &'static str> {
         let mut fields = Vec::new();
         let mut rest = Some(line);
@@ -114,7 +113,7 @@ impl Dialect {
     }
 }
 
-/// A field up to its closing quotation mark, and the text after the following separator.
+/// Returns a field up to its closing quote, and the text after the following separator.
 fn unquote(text: &str, separator: char) -> Result<(Cow<'_, str>, Option<&str>), &'static str> {
     let mut field = String::new();
     let mut rest = text;

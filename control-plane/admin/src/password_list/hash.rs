@@ -3,10 +3,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use revoq_credentials::{MosquittoAlgorithm, MosquittoHash};
 
-pub(super) const UNKNOWN: &str = "the password is hashed in a way that is not known here: give the password itself, or a hash that \
-                       `mosquitto_passwd -H sha512-pbkdf2` makes";
-const DAMAGED: &str = "the hash is not complete: copy the line from mosquitto's password file again. If this is the \
-                       password itself, use `revoqctl password set`";
+pub(super) const UNKNOWN: &str = "unsupported password hash: give the plaintext password, or a hash from \
+                                  `mosquitto_passwd -H sha512-pbkdf2`";
+const DAMAGED: &str = "the hash is malformed: copy the line from mosquitto's password file again. If this \
+                       is the plaintext password, use `revoqctl password set`";
 
 /// Parses `$6$salt$hash` or `$7$iterations$salt$hash`. Returns `None` for a plaintext password.
 ///
@@ -54,11 +54,11 @@ mod tests {
     const PENCIL_6: &str = "$6$HBtlFV+Hspbdm9gd$/MAYFf3Q3hZhxQHmBNJaqcdHoAh1aRJNIjG3Se6CAq5fNH4U4cMqbnJlIxa1q4cSKh5zTCiKHhDFkxdCwm8Gyw==";
 
     #[test]
-    fn hashes_of_mosquitto_are_those_of_their_password() {
+    fn mosquitto_hashes_match_their_password() {
         let hash = parse(PENCIL_7).expect("complete").expect("a hash");
         let iterations = NonZeroU32::new(hash.iterations()).expect("at least 1");
         assert_eq!((hash.algorithm(), iterations.get()), (MosquittoAlgorithm::Pbkdf2Sha512, 101));
-        verify(PBKDF2_HMAC_SHA512, iterations, hash.salt(), b"pencil", hash.hash()).expect("the same");
+        verify(PBKDF2_HMAC_SHA512, iterations, hash.salt(), b"pencil", hash.hash()).expect("a match");
         let hash = parse(PENCIL_6).expect("complete").expect("a hash");
         assert_eq!((hash.algorithm(), hash.iterations()), (MosquittoAlgorithm::Sha512, 1));
         let expected = digest(&SHA512, &[b"pencil", hash.salt()].concat());
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn what_looks_like_a_hash_is_no_password() {
+    fn malformed_and_unsupported_hashes_are_not_taken_for_passwords() {
         let short = PENCIL_7.trim_end_matches("Sg==");
         for damaged in [short, "$7$101$salt", "$6$", "$6$c2FsdA==$aGFzaA==", &PENCIL_7.replace("101", "0")] {
             assert_eq!(parse(damaged), Err(DAMAGED), "{damaged}");

@@ -8,9 +8,9 @@ use super::titles::{Reading, Row};
 /// The number of rows to search for a header. Exports put a title and a few details above it.
 const SEARCHED_ROWS: usize = 20;
 
-const AMBIGUOUS: &str = "this could be the column titles or a login: give --header or --no-header";
-const ROWS_ABOVE: &str = "this looks like the column titles, but a line above it could be a login: give --header to skip \
-                          the lines above it, or --no-header if every line is a login";
+const AMBIGUOUS: &str = "this line could be a header or a login: give --header or --no-header";
+const ROWS_ABOVE: &str = "this looks like a header, but a line above it could be a login: give --header to \
+                          skip the lines above it, or --no-header if every line is a login";
 
 /// A header row.
 pub(super) struct Header<'a> {
@@ -59,7 +59,7 @@ fn is_table(header: &Header<'_>) -> bool {
     header.row.dialect.separator != ':'
 }
 
-/// A header that begins with `#`, as in `#,username,password` and `# device,username,password`.
+/// Recognises a header that begins with `#`, as in `#,username,password` and `# device,username,password`.
 fn commented<'a>(comment: Line<'a>, first: Line<'_>) -> Option<Header<'a>> {
     let mut header = recognise(comment).filter(is_table)?;
     // The spacing of a comment says nothing about the rows.

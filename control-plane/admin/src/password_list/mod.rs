@@ -33,7 +33,7 @@ const NO_USERNAMES: &str = "the file has no usernames";
 /// Command-line options for reading a password list.
 #[derive(Debug, Default)]
 pub struct Options<'a> {
-    /// If a row names no device, the device is named like the username, with this prefix.
+    /// If a row names no device, its device name is this prefix followed by the username.
     pub device_prefix: Option<&'a DeviceName>,
     /// Whether the list has a header row; `None` to detect it.
     pub has_header: Option<bool>,
@@ -114,8 +114,8 @@ impl PasswordList {
     }
 }
 
-/// Removes the header, the rows above it, and its repetitions in concatenated files. Returns the other lines'
-/// numbers.
+/// Removes the header, the rows above it, and its repetitions in concatenated files. Returns the numbers
+/// of the removed lines, except the header's.
 fn remove_header(rows: &mut Vec<Line<'_>>, header: Line<'_>) -> Vec<usize> {
     let is_removed = |row: &mut Line<'_>| {
         row.number < header.number
@@ -144,7 +144,7 @@ fn entries(
         match entry(Line { number: line.number, text: &row }, columns, device_prefix) {
             Ok(entry) => match seen.insert(entry.username.clone(), line.number) {
                 None => entries.push(entry),
-                Some(before) => problems.add(line.number, format!("has the username of line {before} again")),
+                Some(before) => problems.add(line.number, format!("repeats the username of line {before}")),
             },
             Err(problem) => problems.add(line.number, problem),
         }
@@ -175,8 +175,8 @@ fn device_of(username: &Username, prefix: Option<&DeviceName>) -> Result<DeviceN
     let name = format!("{}{username}", prefix.map_or("", DeviceName::as_str));
     name.parse().map_err(|error: revoq_credentials::NameError| {
         format!(
-            "the username makes no name of a device ({}): name the device in a third column, or give another \
-             --device-prefix",
+            "the username does not form a valid device name ({}): name the device in a third column, or give \
+             another --device-prefix",
             error.rule
         )
     })

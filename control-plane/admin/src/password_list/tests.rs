@@ -5,7 +5,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
-/// The entries as `username password device`; hashes as `(hash)`.
+/// Parses a list, and formats each entry as `username password device`. A hash appears as `(hash)`.
 fn read(text: &str) -> Result<Vec<String>, String> {
     read_with(text, &Options::default())
 }
@@ -23,7 +23,7 @@ fn read_with(text: &str, options: &Options<'_>) -> Result<Vec<String>, String> {
 }
 
 #[test]
-fn each_form_of_a_list_is_read() {
+fn every_supported_format_parses() {
     let hash = format!("$6$c2FsdA==${}==", "A".repeat(86));
     for (text, expected) in [
         ("kiosk-4:secret", &["kiosk-4 secret kiosk-4"][..]),
@@ -49,32 +49,32 @@ fn each_form_of_a_list_is_read() {
 }
 
 #[test]
-fn what_is_wrong_is_named_by_its_line_and_not_repeated() {
+fn errors_give_the_line_number_but_no_content() {
     for (text, expected) in [
         ("", "line 1: the file has no usernames"),
         ("# nothing\n", "line 1: the file has no usernames"),
-        ("SECRET", "line 1: there is nothing between username and password"),
+        ("SECRET", "line 1: no separator between username and password"),
         ("a:1\nSECRET\nc:3", "line 2: there is no `:` between"),
         ("a\t1\nb\t2\nSECRET", "line 3: there is no tab between"),
-        ("a:SEC,RET", "line 1: `,` and `:` could each stand between"),
+        ("a:SEC,RET", "line 1: `,` and `:` could each be the separator"),
         ("a,1\nb,SEC,RET", "line 2: there are more columns than expected"),
-        ("a,1\nb,\"SECRET", "line 2: a column begins with a quotation mark"),
-        ("a,1\nb,\"SEC\"RET", "line 2: a column begins with a quotation mark"),
+        ("a,1\nb,\"SECRET", "line 2: a field has no closing quote"),
+        ("a,1\nb,\"SEC\"RET", "line 2: a field has text after its closing quote"),
         ("a:1\nb:", "line 2: the password is not valid: give 1 to 256"),
         ("a:1\nb:SECRET\u{7}", "line 2: the password is not valid: it has characters"),
         ("a:1\nSECRET SECRET:2", "line 2: the username is not valid: 1 to 128"),
         ("a,1,pump\nb,2,SECRET/", "line 2: the device is not valid: 1 to 128"),
-        ("SECRET:1\nb:2\n\nSECRET:3", "line 4: has the username of line 1 again"),
-        ("a:1\nb:$7$SECRET", "line 2: the hash is not complete"),
-        ("a:1\nb:$2b$12$SECRET", "line 2: the password is hashed in a way that is not known"),
-        ("user_id,password_hash,salt\na,SECRET,SECRET", "line 2: the password is hashed in a way"),
+        ("SECRET:1\nb:2\n\nSECRET:3", "line 4: repeats the username of line 1"),
+        ("a:1\nb:$7$SECRET", "line 2: the hash is malformed"),
+        ("a:1\nb:$2b$12$SECRET", "line 2: unsupported password hash"),
+        ("user_id,password_hash,salt\na,SECRET,SECRET", "line 2: unsupported password hash"),
         ("username,user,password\n", "line 1: more than one column could be the username"),
         ("device,name,password\n", "line 1: more than one column could be the username"),
-        ("username,password,salt\na,SECRET,SECRET", "line 2: the password is hashed in a way"),
+        ("username,password,salt\na,SECRET,SECRET", "line 2: unsupported password hash"),
         ("username,password,note\na,SECRET,SECRET,", "line 2: there are more columns than expected"),
         ("a,SECRET,pump,note", "line 1: there are more columns than expected"),
-        ("Exported,today\nusername,password\na,SECRET", "line 2: this looks like the column titles"),
-        ("username:password:device\na:1:pump", "line 1: with a `:` between them"),
+        ("Exported,today\nusername,password\na,SECRET", "line 2: this looks like a header"),
+        ("username:password:device\na:1:pump", "line 1: with `:` as the separator"),
         ("username,password\n", "line 1: the file has no usernames"),
     ] {
         let problems = read(text).expect_err(text);
@@ -160,7 +160,7 @@ fn columns_can_be_given() {
 }
 
 #[test]
-fn all_wrong_lines_are_counted_and_twenty_are_shown() {
+fn all_invalid_lines_are_counted_and_twenty_are_shown() {
     let text: String =
         (1..=30).map(|n| if n < 5 { format!("u{n}:x\n") } else { "u:\n".to_owned() }).collect();
     let problems = read(&text).expect_err("26 are wrong");
@@ -180,16 +180,16 @@ fn the_device_may_have_a_prefix() {
     assert_eq!(devices, ["site-_4", "pump"]);
     let long = "x".repeat(127).parse().expect("a name");
     let problems = PasswordList::parse("a:1\nbc:2", &with_prefix(&long)).expect_err("too long").to_string();
-    assert!(problems.starts_with("line 2: the username makes no name of a device"), "{problems}");
+    assert!(problems.starts_with("line 2: the username does not form a valid device name"), "{problems}");
 }
 
 #[test]
-fn lists_without_end_are_refused() {
+fn lists_over_the_line_limit_are_rejected() {
     let problems = read(&"a:1\n".repeat(LINES_MAX + 1)).expect_err("too long");
     assert_eq!(problems, "line 1000001: a list has at most 1000000 lines: split the file");
 }
 
-/// A field as spreadsheets save it.
+/// Quotes a field as spreadsheets do.
 fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('"', "\"\""))
 }
@@ -209,7 +209,7 @@ proptest! {
 
     /// Any list that parses survives a round trip through a spreadsheet's CSV format.
     #[test]
-    fn any_text_is_a_list_or_refused(text in text()) {
+    fn parsed_lists_round_trip_through_csv(text in text()) {
         let Ok(list) = PasswordList::parse(&text, &Options::default()) else { return Ok(()) };
         let mut again = "username,password,device\n".to_owned();
         for entry in &list.entries {

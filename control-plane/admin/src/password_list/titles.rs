@@ -47,7 +47,7 @@ pub(super) enum Title {
     /// The username, unless another column has that title.
     Name,
     Device,
-    /// The username if no other column can be.
+    /// The username, if no other column qualifies.
     Identifier,
     Password,
     /// A title for a password that is also a plausible password.
@@ -89,7 +89,7 @@ impl Title {
     }
 }
 
-/// The words of `User name`, `user_name` or `userName`, in lower case.
+/// Splits `User name`, `user_name` or `userName` into lower-case words.
 fn words(field: &str) -> Vec<String> {
     let mut spaced = String::new();
     let mut follows_lowercase = false;
@@ -114,7 +114,7 @@ pub(super) enum Reading {
 /// A row, examined as a possible header.
 pub(super) struct Row {
     pub(super) dialect: Dialect,
-    /// One for each field, without the empty fields at the end.
+    /// The title of each field, excluding empty fields at the end.
     pub(super) titles: Vec<Title>,
     /// The number of fields, including empty ones at the end.
     pub(super) width: usize,
@@ -171,7 +171,7 @@ fn reading(fields: &[Cow<'_, str>], titles: &[Title], separator: char) -> Readin
     if has_title || begins_with_title || are_titles { Reading::Ambiguous } else { Reading::Login }
 }
 
-/// Titles have no digits and few symbols; most usernames and passwords have some.
+/// Whether a field has no digits and few symbols, like a title and unlike most usernames and passwords.
 fn is_words(field: &str) -> bool {
     let title = field.split(['(', '[']).next().unwrap_or_default();
     !title.is_empty()

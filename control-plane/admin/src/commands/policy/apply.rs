@@ -40,15 +40,16 @@ pub(super) async fn run(app: &mut App<'_>, arguments: &ApplyArgs) -> Result<(), 
         (None, SERVICES) => SERVICES_TEXT.to_owned(),
         (None, other) => {
             let remedy = format!(
-                "without a file, name a ready-made policy: {OWN_TOPICS} or {SERVICES}. For one of your own, give the file \
-                 with its statements, or - for standard input"
+                "without a file, name a built-in policy: {OWN_TOPICS} or {SERVICES}. For your own policy, \
+                 give its file, or - for standard input"
             );
             return Err(Error::value("NAME", other, remedy));
         }
     };
     let api = app.api()?;
     ask_before_closing(app, &api, clients.as_ref()).await?;
-    let whom = clients.clone().map(|clients| format!(", for {}", Clients::from(clients))).unwrap_or_default();
+    let whom = clients.clone().map(|clients| format!(" and attached to {}", Clients::from(clients)));
+    let whom = whom.unwrap_or_default();
     let change = apply(&api, &app.tenant().await?, name.name.as_str(), &source, clients, None).await?;
     let text = format!("policy {} is applied{whom}; revision {}\n", name.name, change.revision);
     changed::show(app, &api, change, wait, text).await
@@ -94,10 +95,10 @@ async fn own_topics(
         apply(&api, tenant, OWN_TOPICS, OWN_TOPICS_TEXT, Some(clients.clone()), Some(services)).await?;
     let option = if *tenant == TenantName::default() { String::new() } else { format!(" --tenant {tenant}") };
     let text = format!(
-        "policy {OWN_TOPICS} is for {} now; revision {}\n\
-         A device may publish and subscribe below devices/ITS-NAME/. What no policy allows is refused.\n\
-         Services may use every topic: `revoqctl device create NAME --label {SERVICE}=yes{option}`, or, for a device that \
-         exists, `revoqctl policy attach {SERVICES} --device NAME{option}`\n",
+        "policy {OWN_TOPICS} is attached to {}; revision {}\n\
+         A device may publish and subscribe under devices/ITS-NAME/. Anything not allowed is denied.\n\
+         Services may use every topic: `revoqctl device create NAME --label {SERVICE}=yes{option}`, or, for \
+         an existing device, `revoqctl policy attach {SERVICES} --device NAME{option}`\n",
         Clients::from(clients),
         change.revision
     );
@@ -113,7 +114,7 @@ async fn make_services(app: &mut App<'_>, api: &Api, tenant: &TenantName) -> Res
         }
         there => {
             if there?.text != SERVICES_TEXT {
-                app.note(&format!("There is a policy {SERVICES} already: it keeps its statements."));
+                app.note(&format!("Policy {SERVICES} already exists, and is left unchanged."));
             }
         }
     }
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ready_made_policies_are_policies() {
+    fn built_in_policies_parse() {
         for (name, text) in [(OWN_TOPICS, OWN_TOPICS_TEXT), (SERVICES, SERVICES_TEXT)] {
             let policy = Policy::parse(name.parse().expect("a name"), text).expect("statements");
             assert_eq!(policy.to_string(), text);

@@ -229,8 +229,8 @@ async fn ask_before_closing(
         return Ok(());
     }
     let preview = format!(
-        "This is the first policy in force in tenant {tenant}: clients that it is not for may do nothing from then on.\n\
-         To let them do everything for now, first give `revoqctl policy apply services --all`."
+        "This is the first attached policy in tenant {tenant}: all other clients will be denied everything.\n\
+         To keep them unrestricted for now, first run `revoqctl policy apply services --all`."
     );
     ask(app, &preview)
 }
@@ -240,18 +240,17 @@ async fn show(api: &Api, name: v1::PolicyName) -> Result<Policy, Error> {
     api.read(name, call).await.map(Policy::from)
 }
 
-/// Attaches or detaches.
+/// Attaches or detaches a policy.
 async fn set(app: &mut App<'_>, arguments: &AttachArgs, attached: bool) -> Result<(), Error> {
     let api = app.api()?;
-    let clients = arguments.clients.wire().ok_or(Error::Usage("say which clients".to_owned()))?;
+    let clients = arguments.clients.wire().ok_or(Error::Usage("give --device, --label or --all".to_owned()))?;
     if attached {
         ask_before_closing(app, &api, Some(&clients)).await?;
     }
     let change = attach(&api, arguments.name.wire(&app.tenant().await?), clients.clone(), attached).await?;
     let (name, clients) = (&arguments.name.name, Clients::from(clients));
-    let is =
-        if attached { format!("is for {clients} now") } else { format!("is not for {clients} any more") };
-    let text = format!("policy {name} {is}; revision {}\n", change.revision);
+    let verb = if attached { "attached to" } else { "detached from" };
+    let text = format!("policy {name} is {verb} {clients}; revision {}\n", change.revision);
     changed::show(app, &api, change, arguments.wait, text).await
 }
 
@@ -285,8 +284,8 @@ async fn explain(app: &mut App<'_>, arguments: &ExplainArgs) -> Result<(), Error
     let answer = app.api()?.read(request, call).await?;
     let list = List::<PolicyStatement>::new(answer.revision, answer.statements);
     let may = match (answer.is_open, list.items.is_empty()) {
-        (true, _) => ", without any policy: it may do everything",
-        (false, true) => ", without a policy: it may do nothing, because there are policies for others",
+        (true, _) => ": the tenant has no attached policy, so everything is allowed",
+        (false, true) => ": policies are attached only to other clients, so everything is denied",
         (false, false) => "",
     };
     app.note(&format!("device {} at revision {}{may}", arguments.device, answer.revision));
