@@ -1,4 +1,4 @@
-//! Slow reads.
+//! Runs slow reads off the async runtime.
 
 use tokio::task::spawn_blocking;
 

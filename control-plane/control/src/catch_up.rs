@@ -18,11 +18,11 @@ use crate::plane::Plane;
 
 /// A replica has caught up if it applies everything committed so far within this time.
 const CURRENT_WITHIN: Duration = Duration::from_secs(1);
-/// The delay between checks doubles from the first to the last.
+/// The delay between checks doubles from the minimum to the maximum.
 const POLL_FIRST: Duration = Duration::from_millis(10);
 const POLL_LAST: Duration = Duration::from_millis(250);
 
-/// The progress of a replica's start.
+/// Tracks whether a starting replica has caught up.
 pub(crate) struct CatchUp {
     pending: Mutex<Option<String>>,
 }

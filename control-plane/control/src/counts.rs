@@ -98,15 +98,15 @@ impl Counts {
         messages.register(registry);
         registry.register(
             "watch_snapshots",
-            "Snapshots that brokers were given, by reason",
+            "Snapshots sent to broker nodes, by reason",
             snapshots.clone(),
         );
         registry.register(
             "watch_cut_off",
-            "Watch streams that this replica ended, by reason",
+            "Watch streams closed by this replica, by reason",
             cut_off.clone(),
         );
-        registry.register("limit_refusals", "What a limit refused or held back", limits.clone());
+        registry.register("limit_refusals", "Work rejected or delayed by a limit", limits.clone());
     }
 
     pub(crate) fn snapshot(&self, why: Resync) {

@@ -51,8 +51,8 @@ const HAS_MESSAGES: &str = "has-messages";
 const SURVIVOR: &str = "survivor";
 const REMOVED: &str = "removed";
 const FORMER: &str = "former";
-/// The files of a membership, state first. The administrator's bundle and the root key belong to the
-/// operator.
+/// The files that belong to a cluster member, state first. The administrator's bundle and the root key are
+/// excluded, because they belong to the operator.
 const OF_A_MEMBER: [&str; 10] = [
     STATE,
     MESSAGES,
@@ -114,8 +114,9 @@ impl DataFolder {
             self.remove(FOUNDING)?;
         }
         if !complete && self.state().exists() {
-            let what = format!("the data folder {}", self.path.display());
-            return Err(Error::corrupt(what, "there is state/ but no node.toml; restore it, or start empty"));
+            let what = format!("the data directory {}", self.path.display());
+            let detail = "it has state/ but no node.toml; restore that file, or use an empty directory";
+            return Err(Error::corrupt(what, detail));
         }
         if complete && !self.is_joining() && !Store::is_in(self.state()) {
             return Err(Error::StateGone { path: self.state() });
@@ -166,7 +167,7 @@ impl DataFolder {
         self.remove(REMOVED)
     }
 
-    /// Marks the start of a join, which [`DataFolder::settle`] ends.
+    /// Marks the start of a join, which [`DataDirectory::mark_state_created`] ends.
     pub(crate) fn begin_joining(&self) -> Result<(), Error> {
         self.write(JOINING, PUBLIC, b"")
     }
@@ -200,7 +201,7 @@ impl DataFolder {
         self.remove(GATHERING)
     }
 
-    /// Marks the start of a bootstrap, which [`DataFolder::complete`] ends.
+    /// Marks the start of a bootstrap, which [`DataDirectory::complete`] ends.
     pub(crate) fn begin_founding(&self) -> Result<(), Error> {
         self.write(FOUNDING, PUBLIC, b"")
     }
@@ -250,7 +251,7 @@ impl DataFolder {
             .map_err(|_| Error::corrupt(path.display().to_string(), "expected 32 bytes"))
     }
 
-    /// The first administrator's bundle.
+    /// Writes the first administrator's bundle.
     pub(crate) fn write_administrator(&self, toml: &str) -> Result<(), Error> {
         self.write(ADMINISTRATOR, PRIVATE, toml.as_bytes())
     }
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unfinished_founding_is_cleared() -> Result<(), Box<dyn std::error::Error>> {
+    fn only_an_interrupted_bootstrap_is_cleared() -> Result<(), Box<dyn std::error::Error>> {
         let root = tempfile::tempdir()?;
         let data = DataFolder::open(root.path())?;
         data.begin_founding()?;
@@ -387,7 +388,7 @@ mod tests {
         assert!(DataFolder::open(root.path())?.state().exists());
         assert!(!root.path().join(FOUNDING).exists());
         fs::remove_file(root.path().join(NODE))?;
-        let error = DataFolder::open(root.path()).expect_err("state without its member").to_string();
+        let error = DataFolder::open(root.path()).expect_err("state/ without node.toml").to_string();
         assert!(error.contains("no node.toml"), "{error}");
         assert!(data.state().exists(), "nothing is deleted");
         Ok(())
@@ -401,7 +402,7 @@ mod tests {
         data.begin_joining()?;
         assert!(DataFolder::open(root.path())?.is_joining());
         data.complete(&member())?;
-        assert_eq!(DataFolder::open(root.path())?.member()?, Some(member()), "it has promised nothing yet");
+        assert_eq!(DataFolder::open(root.path())?.member()?, Some(member()), "it has not voted yet");
         make_store(&data.state())?;
         DataFolder::open(root.path())?.settle()?;
         assert!(!DataFolder::open(root.path())?.is_joining());
@@ -410,18 +411,18 @@ mod tests {
             let error = DataFolder::open(root.path()).expect_err(wiped);
             assert_eq!(error.exit_code(), 4, "{error}");
             let text = error.to_string();
-            assert!(text.contains("forgotten its votes") && text.contains("cluster remove"), "{text}");
+            assert!(text.contains("lost its vote history") && text.contains("cluster remove"), "{text}");
         };
         fs::remove_dir_all(data.state())?;
-        refused("without the folder");
+        refused("missing directory");
         refused("again");
         fs::create_dir_all(data.state().join("rocksdb"))?;
-        refused("an empty folder");
+        refused("empty directory");
         Ok(())
     }
 
     #[test]
-    fn a_removed_member_makes_room_and_keeps_what_it_had() -> Result<(), Box<dyn std::error::Error>> {
+    fn a_removed_member_moves_its_data_to_former() -> Result<(), Box<dyn std::error::Error>> {
         let root = tempfile::tempdir()?;
         let data = DataFolder::open(root.path())?;
         data.write_root_key(b"root")?;
@@ -438,7 +439,7 @@ mod tests {
             assert!(!data.is_removed() && data.member()?.is_none() && !data.state().exists());
             assert!(Store::is_in(root.path().join(FORMER).join(STATE)));
         }
-        assert!(data.root_key().exists(), "it belongs to the operator");
+        assert!(data.root_key().exists(), "the root key belongs to the operator");
         Ok(())
     }
 
@@ -455,7 +456,7 @@ mod tests {
         data.settle_messages()?;
         DataFolder::open(root.path())?.settle_messages()?;
         fs::remove_dir_all(data.messages())?;
-        let error = DataFolder::open(root.path()).expect_err("its votes are gone");
+        let error = DataFolder::open(root.path()).expect_err("the message store is missing");
         assert!(error.exit_code() == 4 && error.to_string().contains("/messages, "), "{error}");
         Ok(())
     }

@@ -19,7 +19,7 @@ impl MutualTls {
     /// Returns a dialer whose requests name `host` as their authority, regardless of the address.
     pub(crate) fn to_host(&self, host: &str) -> MutualTls {
         let origin = Uri::builder().scheme("https").authority(host).path_and_query("/").build();
-        MutualTls { tls: self.tls.clone(), origin: Some(origin.expect("the name of a host")) }
+        MutualTls { tls: self.tls.clone(), origin: Some(origin.expect("a valid host name")) }
     }
 }
 

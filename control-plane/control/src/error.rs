@@ -51,8 +51,8 @@ pub enum Error {
     },
     /// The data directory belongs to a member, but its state is missing.
     #[error(
-        "there is no state in {}, and the folder is that of a member of the cluster: a replica that has forgotten its \
-         votes must not vote again; {}",
+        "there is no state in {}, although the data directory belongs to a cluster member: a replica that \
+         has lost its vote history must not vote again; {}",
         path.display(),
         revoq_consensus::replacement()
     )]
@@ -61,18 +61,18 @@ pub enum Error {
         path: PathBuf,
     },
     /// An administrator has forced a recovery from this replica, which must restart.
-    #[error("this replica was told to go on alone: start it again, and it does")]
+    #[error("a forced recovery was requested: restart this replica, and it becomes the only member")]
     Survivor,
     /// The cluster has removed this replica.
     #[error(
-        "this replica was removed from its cluster: start it with a new join token, or let it in with `revoqctl cluster \
-         resize`, and it joins anew"
+        "this replica was removed from its cluster: to rejoin, start it with a new join token, or add it \
+         with `revoqctl cluster resize`"
     )]
     Removed,
     /// The state requires features that this binary does not support.
     #[error(
-        "this program is too old for its cluster, which uses {features}: start a release that knows it; the data folder is \
-         sound"
+        "this binary is too old for its cluster, which uses {features}: run a newer release; the data \
+         directory is intact"
     )]
     Outdated {
         /// The names of the features.
@@ -135,7 +135,7 @@ pub enum Error {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The request was already executed. Nothing changed.
-    #[error("this request was carried out before, at revision {}", .0.revision)]
+    #[error("this request was already executed, at revision {}", .0.revision)]
     Repeated(Outcome),
     /// The target of a deletion does not exist, perhaps because an earlier request deleted it.
     #[error("{cause}")]
@@ -158,16 +158,16 @@ pub enum Error {
     #[error("{0}")]
     Unavailable(String),
     /// Joining a cluster failed.
-    #[error("joining the cluster: {0}")]
+    #[error("cannot join the cluster: {0}")]
     Join(String),
     /// This cluster's key cannot decrypt the sealed bytes.
-    #[error("sealed bytes do not open with this cluster's key-encryption key")]
+    #[error("cannot decrypt sealed data with this cluster's key-encryption key")]
     Sealed,
     /// The system's random number generator failed.
     #[error("the system's random number generator failed")]
     Randomness,
     /// A key or certificate could not be generated. This is never the caller's fault.
-    #[error("signing: {0}")]
+    #[error("signing failed: {0}")]
     Signing(String),
     /// A TLS configuration could not be built.
     #[error("TLS: {0}")]

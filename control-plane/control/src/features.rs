@@ -95,14 +95,14 @@ impl Plane {
             return Ok(());
         }
         Err(Error::Precondition(format!(
-            "nothing changed: this needs {feature}, and {} may not know that yet; upgrade every node, and remove those \
-             that are gone for good (`revoqctl cluster status` shows them)",
+            "nothing changed: this needs {feature}, which {} may not support yet; upgrade every node, and \
+             remove nodes that are permanently down (`revoqctl cluster status` shows them)",
             behind.join(", ")
         )))
     }
 
-    /// Rejects a query that a running node would misread. Unlike [`Plane::expect_known`], it tolerates nodes
-    /// that are down, because a query leaves nothing in the log for them to apply.
+    /// Rejects a query that a running node would misread. Unlike [`ControlPlane::require_feature`], it
+    /// tolerates nodes that are down, because a query leaves nothing in the log for them to apply.
     pub(crate) async fn expect_understood(&self, feature: Feature) -> Result<(), Error> {
         if self.is_in_use(feature) {
             return Ok(());

@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// The progress of a fence.
 pub(crate) struct FenceUpdate {
     pub(crate) revision: Revision,
-    /// Each known broker node.
+    /// The progress on each known broker node.
     pub(crate) nodes: Vec<FenceNode>,
     /// No node is waiting: this is the last update.
     pub(crate) complete: bool,
@@ -141,7 +141,7 @@ async fn find(plane: &Plane, revision: u64) -> Result<Updates, Status> {
             Err(status) if !moves(&status) || Instant::now() > end => return Err(status),
             Err(status) => status,
         };
-        debug!(revision, reason = status.message(), "a fence finds no leader; tried again");
+        debug!(revision, reason = status.message(), "cannot follow a fence at the leader; retrying");
         sleep(RETRY).await;
     }
 }
@@ -151,7 +151,7 @@ async fn at_leader(plane: &Plane, revision: u64) -> Result<Updates, Status> {
     if leadership.is_leader {
         return Ok(Box::pin(plane.leases.fence(revision).await?));
     }
-    let address = leadership.leader_address.ok_or_else(|| Status::unavailable("nobody leads"))?;
+    let address = leadership.leader_address.ok_or_else(|| Status::unavailable("no leader is known"))?;
     let updates = plane.peers.client(&address)?.fence(v1::PeerFenceRequest { revision }).await?;
     Ok(Box::pin(updates.into_inner()))
 }

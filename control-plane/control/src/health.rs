@@ -1,4 +1,4 @@
-//! Driver: whether this replica can serve, for `/readyz` and gRPC health.
+//! Driver: reports whether this replica can serve, for `/readyz` and gRPC health.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::catch_up::CatchUp;
 use crate::founding::Majority;
 use crate::plane::Plane;
 
-/// A replica that has not heard from a majority for this long is cut off.
+/// A replica that has not heard from a majority for this long is considered partitioned.
 const SILENCE: Duration = Duration::from_secs(3);
 
 /// The readiness of a replica.
@@ -77,11 +77,11 @@ impl Health {
             return Some("no leader is known");
         }
         if self.plane.group.is_cut_off(SILENCE) {
-            return Some("a majority of the replicas does not answer");
+            return Some("a majority of the replicas is unreachable");
         }
         let status = self.plane.group.status();
         let votes = status.members.iter().any(|member| member.node == status.node && member.voter);
-        (!votes).then_some("this replica does not vote yet")
+        (!votes).then_some("this replica is not a voter yet")
     }
 
     /// Keeps the gRPC health service up to date until `shutdown`.

@@ -68,7 +68,7 @@ pub(crate) async fn serve(
     let server = tokio::spawn(async move {
         let serving = axum::serve(listener, router(pages)).with_graceful_shutdown(shutdown.cancelled_owned());
         if let Err(error) = serving.await {
-            tracing::error!(%error, "the HTTP server ended");
+            tracing::error!(%error, "the HTTP server failed");
         }
     });
     Ok((server, address))
@@ -85,14 +85,14 @@ pub(crate) async fn serve_waiting(
     let listener = TcpListener::bind(listen).await.map_err(failed)?;
     let ready = async move || {
         let text =
-            format!("not ready: this replica looks for its cluster: {}\n", waits_for.borrow().as_str());
+            format!("not ready: this replica has no cluster yet: {}\n", waits_for.borrow().as_str());
         (StatusCode::SERVICE_UNAVAILABLE, text)
     };
     let router = Router::new().route("/healthz", get(async || "ok\n")).route("/readyz", get(ready));
     Ok(tokio::spawn(async move {
         let serving = axum::serve(listener, router).with_graceful_shutdown(shutdown.cancelled_owned());
         if let Err(error) = serving.await {
-            tracing::error!(%error, "the HTTP server ended");
+            tracing::error!(%error, "the HTTP server failed");
         }
     }))
 }
@@ -180,7 +180,7 @@ fn certificate(found: Result<Option<Vec<u8>>, Error>) -> Response {
         Ok(None) => (StatusCode::NOT_FOUND, "no such authority\n").into_response(),
         Err(error) => {
             tracing::error!(%error, "cannot read an authority");
-            (StatusCode::INTERNAL_SERVER_ERROR, "internal error; the replica's log says more\n")
+            (StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the replica's log\n")
                 .into_response()
         }
     }

@@ -1,4 +1,4 @@
-//! Joins a cluster as a new replica, with a one-time token or admitted by a member.
+//! Joins a cluster as a new replica, with a one-time token or through admission by a member.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ impl Applicant {
             authority_pem: pem::encode(pem::CERTIFICATE, &response.cluster_authority),
         };
         let key_encryption_key = KeyEncryptionKey::from_bytes(&response.key_encryption_key)
-            .map_err(|_| Error::Join("the answer has no key-encryption key".to_owned()))?;
+            .map_err(|_| Error::Join("the response has no key-encryption key".to_owned()))?;
         data.write_key_encryption_key(&key_encryption_key)?;
         data.write_identity(&identity)?;
         let member = member(response.node, response.cluster);
@@ -90,8 +90,8 @@ pub(crate) async fn join(
 fn begun_before(error: Error) -> Error {
     match error {
         Error::Join(reason) => Error::Join(format!(
-            "{reason} (an earlier start has begun to join: if `revoqctl cluster nodes` shows this replica, remove it, and \
-             use a new token)"
+            "{reason} (an earlier join was interrupted: if `revoqctl cluster nodes` lists this replica, \
+             remove it, and use a new token)"
         )),
         other => other,
     }
@@ -107,7 +107,7 @@ async fn call(join: &Join, token: &JoinToken, request: v1::JoinRequest) -> Resul
         response = send(&channel, &v1::JoinRequest { offer: response.offer, ..request }).await?;
     }
     if response.cluster_authority != token.authority_der {
-        return Err(Error::Join("the cluster's authority is not the token's".to_owned()));
+        return Err(Error::Join("the join token belongs to a different cluster authority".to_owned()));
     }
     Ok(response)
 }

@@ -36,7 +36,7 @@ pub(crate) async fn keep(plane: Arc<Plane>, stop: CancellationToken) {
             if plane.is_in_use(Feature::Access)
                 && let Err(error) = keep_on(&plane).await
             {
-                debug!(%error, "fences are not kept at present");
+                debug!(%error, "cannot store fences; retrying");
             }
             sleep(RETRY).await;
         }
@@ -138,10 +138,10 @@ async fn end(plane: &Plane, revision: Revision) -> Result<Option<KeptFence>, Err
             return Ok(nodes.map(|nodes| KeptFence { revision, nodes }));
         }
     }
-    Err(Error::Unavailable("this replica does not lead any more".to_owned()))
+    Err(Error::Unavailable("this replica is no longer the leader".to_owned()))
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn unavailable(status: tonic::Status) -> Error {
     Error::Unavailable(status.message().to_owned())
 }
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fence_is_told_of_as_it_was_kept() {
+    fn a_stored_fence_round_trips() {
         let node = |state: FenceState| FenceNode {
             node: 3,
             name: "b3".to_owned(),
@@ -209,6 +209,6 @@ mod tests {
         }
         let exited = FenceNode { exited: true, ..node(FenceState::Fenced) };
         assert_eq!(kept_node(exited.clone()).map(told_node), Some(exited));
-        assert_eq!(kept_node(node(FenceState::Unconfirmed)), None, "it may confirm later");
+        assert_eq!(kept_node(node(FenceState::Unconfirmed)), None, "the node may confirm later");
     }
 }

@@ -1,8 +1,8 @@
-//! The control plane: operations, issuing, watch, leases and the fence.
+//! The control plane: administrative operations, certificate issuance, watch streams, leases and fences.
 //!
 //! ```text
-//!   listener ─▶ server ─▶ access ─┬─▶ api (gRPC) ─▶ operations ─▶ Plane: propose, read
-//!   (TLS)                 (who?)  ├─▶ Node.Watch ──────────────▶ Plane: feed, leases, queries
+//!   listener ─▶ server ─▶ access ─┬─▶ api (gRPC) ─▶ operations ─▶ ControlPlane: propose, read
+//!   (TLS)                 (auth)  ├─▶ Node.Watch ──────────────▶ ControlPlane: feed, leases, queries
 //!                                 └─▶ Raft, Peer: replica to replica
 //! ```
 //!

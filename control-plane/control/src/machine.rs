@@ -22,8 +22,8 @@ use crate::seal::Seal;
 use crate::tickets::open_ticket_keys;
 use crate::watch::{EVENT_BYTES_MAX, Feed, FeedEvent};
 
-/// Ends the actor of a removal for which a broker node presented an exit proof. Node names contain no spaces.
-/// Replicas of release 0.2.0 treat such a removal as if the node had left by itself.
+/// Appended to the actor of a removal for which a broker node presented an exit proof. Node names contain no
+/// spaces. Replicas of release 0.2.0 treat such a removal as if the node had left by itself.
 pub(crate) const AS_SUCCESSOR: &str = " (successor)";
 
 /// The response to the proposer of a command.
@@ -133,7 +133,7 @@ impl Credentials {
     fn put_in_use(&self, feature: Feature) {
         let mut needed = self.features.needed().to_vec();
         if !needed.iter().any(|name| name == feature.name()) {
-            info!(%feature, "in use from now on: nodes that do not know it are kept out");
+            info!(%feature, "feature is now in use; nodes that do not support it are rejected");
             needed.push(feature.to_string());
             self.features.need(needed);
         }
@@ -151,7 +151,7 @@ impl Credentials {
     /// Decrypts ticket keys for brokers. Returns `None` if this replica's key cannot decrypt them.
     pub(crate) fn open(&self, sealed: &SealedTicketKeys) -> Option<revoq_proto::v1::TicketKeys> {
         let opened = open_ticket_keys(self.seal.as_ref(), sealed);
-        opened.inspect_err(|error| warn!(%error, "ticket keys are kept from the brokers")).ok()
+        opened.inspect_err(|error| warn!(%error, "cannot decrypt ticket keys for the brokers")).ok()
     }
 }
 
@@ -216,7 +216,7 @@ fn undecodable(error: &minicbor::decode::Error) -> Applied<Arc<FeedEvent>> {
 }
 
 fn encode_response(response: &Response) -> Vec<u8> {
-    minicbor::to_vec(response).expect("a vector takes every byte")
+    minicbor::to_vec(response).expect("writing to a Vec cannot fail")
 }
 
 pub(crate) fn decode_response(bytes: &[u8]) -> Result<Response, crate::Error> {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_command_are_refused_and_change_nothing() -> Result<(), crate::Error> {
+    fn an_undecodable_command_is_rejected_and_changes_nothing() -> Result<(), crate::Error> {
         let applied = machine()?.apply(&MemoryStore::new(), 1, &Bytes::from_static(b"\xff\x00rubbish"))?;
         assert!(applied.writes.is_empty() && applied.change.is_none() && applied.event.is_none());
         let response = decode_response(&applied.response)?;
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_precede_the_wake_and_come_once() -> Result<(), crate::Error> {
+    fn published_changes_are_tracked_and_returned_once() -> Result<(), crate::Error> {
         let machine = machine()?;
         let (marks, feed) = (machine.marks(), Arc::clone(&machine.feed));
         let event = |actor: &str| Event {
@@ -260,14 +260,14 @@ mod tests {
             ],
         };
         let first = machine.feed_event(event("broker-7"), true, Moment::ZERO);
-        let wire = revoq_proto::v1::Event::decode(first.wire.clone().expect("small")).expect("our own");
-        assert_eq!(wire.changes.len(), 2, "keys that do not open are left out");
+        let wire = revoq_proto::v1::Event::decode(first.wire.clone().expect("small")).expect("valid");
+        assert_eq!(wire.changes.len(), 2, "undecryptable keys are omitted");
         machine.publish(4, vec![(3, Arc::new(first))]);
         assert_eq!((marks.nodes(), marks.ticket_keys(), feed.revision()), (4, 77, 4));
         let expected = SettingChange { revision: 3, key: "lease".to_owned(), value: "3s".to_owned() };
         assert_eq!(marks.take_settings(), [expected]);
         assert!(marks.take_settings().is_empty());
-        assert!(marks.take_gone().is_empty(), "an administrator has removed it, and it may serve on");
+        assert!(marks.take_gone().is_empty(), "a node removed by an administrator may still be serving");
         marks.note(&event("broker broker-7"));
         assert_eq!(marks.take_gone(), [5]);
         Ok(())

@@ -37,7 +37,7 @@ pub(crate) async fn keep<M: Machine>(
             let leads = leadership.borrow_and_update().is_leader;
             let settled = !leads
                 || adjust(&plane, &group, &mut tried).await.unwrap_or_else(|error| {
-                    debug!(%error, "the membership is not adjusted");
+                    debug!(%error, "cannot adjust the membership; retrying");
                     false
                 });
             sleep(POLL_INTERVAL).await;
@@ -137,7 +137,7 @@ async fn adjust<M: Machine>(plane: &Plane, group: &Group<M>, tried: &mut u64) ->
         info!(replicas = ?waiting, "adding learners; they become voters when they have caught up");
     }
     if group.add_replicas(&waiting).await? {
-        info!(replicas = ?waiting, "they vote");
+        info!(replicas = ?waiting, "promoted learners to voters");
     }
     Ok(false)
 }

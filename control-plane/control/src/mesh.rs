@@ -33,7 +33,7 @@ pub(crate) async fn keep(plane: Arc<Plane>, stop: CancellationToken) {
     let work = async {
         loop {
             if let Err(error) = adjust(&plane).await {
-                debug!(%error, "the addresses of broker nodes are not written yet");
+                debug!(%error, "cannot store the mesh addresses of broker nodes; retrying");
             }
             sleep(LOOK_PAUSE).await;
             tokio::select! {
@@ -57,8 +57,8 @@ async fn adjust(plane: &Plane) -> Result<(), Error> {
     let propose = |operation| async move {
         match plane.propose(ACTOR, operation).await {
             Ok(Ok(_)) => {}
-            Ok(Err(refusal)) => debug!(%refusal, "the node is gone already"),
-            Err(error) => debug!(%error, "an address is not written yet"),
+            Ok(Err(refusal)) => debug!(%refusal, "the node was already removed"),
+            Err(error) => debug!(%error, "cannot store a mesh address; retrying"),
         }
     };
     iter(due).for_each_concurrent(AT_ONCE, propose).await;

@@ -98,11 +98,11 @@ impl Metrics {
         let (handshakes, calls, refusals) = (Family::default(), Family::default(), Family::default());
         let certificates_issued = Counter::default();
         registry.register("handshakes", "TLS handshakes of the gRPC listener", handshakes.clone());
-        registry.register("calls", "gRPC calls that were let in", calls.clone());
-        registry.register("refusals", "gRPC calls refused for who the caller is", refusals.clone());
+        registry.register("calls", "Accepted gRPC calls", calls.clone());
+        registry.register("refusals", "Calls rejected by access control", refusals.clone());
         registry.register(
             "certificates_issued",
-            "Certificates of devices signed here",
+            "Device certificates signed by this replica",
             certificates_issued.clone(),
         );
         let storage = StorageMetrics::new(&mut registry);
@@ -111,22 +111,22 @@ impl Metrics {
         let gauges = Gauges::default();
         for (name, help, gauge) in [
             ("leader", "1 on the leader", &gauges.leader),
-            ("ready", "1 when this replica serves", &gauges.ready),
+            ("ready", "1 if this replica is ready", &gauges.ready),
             ("term", "Term of the replicated log", &gauges.term),
             ("applied_revision", "Revision that this replica has applied", &gauges.applied),
             ("committed_revision", "Revision that this replica knows to be committed", &gauges.committed),
             ("members", "Replicas in the membership", &gauges.members),
             ("differing_replicas", "Voters whose state differs from this replica's", &gauges.differing),
-            ("watchers", "Brokers that this replica serves", &gauges.watchers),
-            ("usage_dropped", "Reports of use that found no room since the start", &gauges.usage_dropped),
+            ("watchers", "Broker nodes served by this replica", &gauges.watchers),
+            ("usage_dropped", "Usage reports dropped on overflow since startup", &gauges.usage_dropped),
             ("lag_entries", "Committed credential entries that are not applied here", &gauges.lag),
             ("safe_to_stop", "1 if any one replica can stop without an outage", &gauges.safe_to_stop),
             ("messages_lag_entries", "Committed message log entries not applied here", &gauges.messages_lag),
             ("messages_has_leader", "0 if the message log has no leader", &gauges.messages_has_leader),
-            ("messages_leader", "1 on the leader of the log of messages", &gauges.messages_leader),
+            ("messages_leader", "1 on the leader of the message log", &gauges.messages_leader),
             (
                 "messages_applied",
-                "Index up to which this replica has applied the log of messages",
+                "Index up to which this replica has applied the message log",
                 &gauges.messages_applied,
             ),
         ] {
@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_metric_is_there_once() {
+    fn each_metric_is_registered_once() {
         let text = Metrics::new().text();
         let names: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
         let once: BTreeSet<&str> = names.iter().copied().collect();

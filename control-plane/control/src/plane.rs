@@ -54,7 +54,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to check whether the lease keeper has noticed an election.
 const ELECTION_PAUSE: Duration = Duration::from_millis(5);
 
-/// The dependencies of a [`Plane`].
+/// The dependencies of a [`ControlPlane`].
 pub(crate) struct Basis {
     /// The configuration of the credentials group.
     pub(crate) config: Config,
@@ -69,7 +69,7 @@ pub(crate) struct Basis {
     pub(crate) memory: MemoryBudget,
 }
 
-/// The replicated groups of a replica, its watch streams and its part in the leases.
+/// One replica's part of the control plane: its Raft groups, watch streams and lease tracking.
 pub(crate) struct Plane {
     /// The credentials group.
     pub(crate) group: Group<Credentials>,
@@ -221,7 +221,7 @@ impl Plane {
 
     /// Redirects the broker nodes of a replica that is leaving the cluster, while it can still reach them.
     pub(crate) fn leave(&self) {
-        self.watchers.close(&Status::unavailable("this replica leaves the cluster; another one serves"));
+        self.watchers.close(&Status::unavailable("this replica is leaving the cluster; try another replica"));
     }
 
     /// Closes the watch streams when a group fails, so that the brokers fail over immediately.
@@ -234,7 +234,7 @@ impl Plane {
 
     /// Stops the watch streams, the drivers and the groups. A leader transfers its leadership first.
     pub(crate) async fn shutdown(&self) {
-        self.watchers.close(&Status::unavailable("this replica is shutting down; another one serves"));
+        self.watchers.close(&Status::unavailable("this replica is shutting down; try another replica"));
         tokio::join!(self.group.shutdown(), self.messages.shutdown());
         self.stop.cancel();
         self.tasks.close();
@@ -242,7 +242,7 @@ impl Plane {
         self.messages.release().await;
     }
 
-    /// Proposes a command. The inner result is the state machine's.
+    /// Proposes a command. The inner result is the state machine's response.
     pub(crate) async fn propose(
         &self,
         actor: &str,
@@ -333,13 +333,13 @@ impl Plane {
     /// Returns the row of every broker node, with its lease status if the leader is reachable.
     pub(crate) async fn broker_status(&self) -> Vec<NodeStatus> {
         let leases = self.broker_leases().await.unwrap_or_else(|status| {
-            debug!(reason = status.message(), "the leader does not tell about the brokers");
+            debug!(reason = status.message(), "cannot get the broker status from the leader");
             Vec::new()
         });
         let rows =
             self.stale_read().and_then(|reader| Ok((query::nodes(&reader)?, query::drained(&reader)?)));
         let (nodes, drained) = rows.unwrap_or_else(|error| {
-            warn!(%error, "the nodes cannot be read");
+            warn!(%error, "cannot read the node rows");
             Default::default()
         });
         let brokers = nodes.iter().filter(|node| node.kind == NodeKind::Broker);
@@ -372,10 +372,10 @@ impl Plane {
             let _ = timeout(STATUS_TIMEOUT, told).await;
             return self.leases.status();
         }
-        let address = leadership.leader_address.ok_or_else(|| Status::unavailable("nobody leads"))?;
+        let address = leadership.leader_address.ok_or_else(|| Status::unavailable("no leader is known"))?;
         let mut client = self.peers.client(&address)?;
         let reply = timeout(STATUS_TIMEOUT, client.brokers(v1::PeerBrokersRequest {})).await;
-        Ok(reply.map_err(|_| Status::deadline_exceeded("the leader does not answer"))??.into_inner().brokers)
+        Ok(reply.map_err(|_| Status::deadline_exceeded("the leader did not respond"))??.into_inner().brokers)
     }
 
     /// Performs the leader's periodic tasks that are due.
@@ -383,13 +383,13 @@ impl Plane {
         if due.ticket_keys
             && let Err(error) = self.rotate_ticket_keys().await
         {
-            warn!(%error, "ticket keys are not replaced; tried again");
+            warn!(%error, "cannot rotate the ticket keys; retrying");
         }
         for operation in due.forget {
             match self.propose(ACTOR, operation).await {
-                Ok(Ok(_)) => info!("a broker node that was long gone is forgotten"),
-                Ok(Err(refusal)) => debug!(%refusal, "a node is gone already"),
-                Err(error) => debug!(%error, "a node is not forgotten yet"),
+                Ok(Ok(_)) => info!("removed a broker node after a long absence"),
+                Ok(Err(refusal)) => debug!(%refusal, "the node was already removed"),
+                Err(error) => debug!(%error, "cannot remove an absent node; retrying"),
             }
         }
     }
@@ -415,8 +415,8 @@ impl Plane {
             // A lost report is repeated at the next use.
             match self.propose(ACTOR, operation).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(refusal)) => warn!(%refusal, "a report of use is refused"),
-                Err(error) => debug!(%error, "a report of use is lost"),
+                Ok(Err(refusal)) => warn!(%refusal, "a usage report was rejected"),
+                Err(error) => debug!(%error, "a usage report was lost"),
             }
         }
     }

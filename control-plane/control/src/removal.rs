@@ -39,7 +39,7 @@ pub(crate) async fn notice(plane: &Plane, mut nodes: watch::Receiver<u64>) {
     }
     error!("this replica was removed from its cluster");
     if let Err(error) = plane.data.note_removal() {
-        error!(%error, "the next start has to find out again");
+        error!(%error, "cannot record the removal; the next start must detect it again");
     }
 }
 

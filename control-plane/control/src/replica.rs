@@ -231,7 +231,8 @@ impl Replica {
             cluster = member.cluster,
             administrator = %self.data.administrator().display(),
             root_key = %self.data.root_key().display(),
-            "cluster founded: keep the administrator's file, and move the root key to a safe place off this machine"
+            "cluster bootstrapped: keep the administrator's bundle, and move the root key to a safe place \
+             off this machine"
         );
         Ok(())
     }
@@ -242,7 +243,7 @@ impl Replica {
         let elected = leadership.wait_for(|now| now.is_leader);
         match timeout(CATCH_UP, elected).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(Error::Unavailable("the cluster's only replica does not lead".to_owned())),
+            _ => Err(Error::Unavailable("the cluster's only replica did not become leader".to_owned())),
         }
     }
 
@@ -258,7 +259,7 @@ impl Replica {
                 .await??;
         }
         self.data.end_survival()?;
-        warn!("this replica goes on alone: changes that only the lost ones had are gone");
+        warn!("forced recovery finished: changes that this replica never received are lost");
         Ok(())
     }
 
@@ -323,7 +324,8 @@ impl Replica {
         self.plane.group.leadership().borrow().is_leader
     }
 
-    /// When this replica began to apply a recent revision that brokers must know, on `CLOCK_BOOTTIME`.
+    /// Returns when this replica began to apply a recent revision that is sent to brokers, as a
+    /// `CLOCK_BOOTTIME` reading.
     pub fn applied_at(&self, revision: u64) -> Option<Duration> {
         self.plane.feed.applied_at(revision)
     }
@@ -402,7 +404,7 @@ impl Replica {
             store.close().await;
         };
         if timeout(RELEASE, released).await.is_err() {
-            warn!("calls that do not end still hold the replica's files");
+            warn!("timed out waiting for open calls to release the replica's files");
         }
         info!("replica stopped");
     }
@@ -442,7 +444,7 @@ async fn begin(
     match &config.join {
         Some(join) if join.token.is_empty() => {
             let remedy =
-                "is needed at the first start, with join.endpoints: make one with `revoqctl cluster join`";
+                "required with join.endpoints at the first start; create one with `revoqctl cluster join`";
             let (origin, key) = ("configuration".to_owned(), "join.token".to_owned());
             Err(Error::Config { origin, key, value: String::new(), remedy: remedy.to_owned() })
         }
@@ -466,7 +468,8 @@ async fn begin(
             }
         }
         None if data.is_joining() => {
-            let remedy = "is needed: this data folder has begun to join a cluster; start with an empty one to found another";
+            let remedy = "required, because this data directory has an unfinished join; to bootstrap a new \
+                          cluster, use an empty directory";
             let (origin, key) = ("configuration".to_owned(), "join.token".to_owned());
             Err(Error::Config { origin, key, value: String::new(), remedy: remedy.to_owned() })
         }
@@ -501,8 +504,8 @@ async fn found(
     Ok(Begun { member, initialize, joined: false, is_restored: false })
 }
 
-/// Runs `work` while `/healthz` responds, so that a liveness probe does not kill a replica that needs
-/// minutes.
+/// Runs `work` while `/healthz` responds, so that a liveness probe does not kill a replica that takes
+/// minutes to start.
 async fn with_health_page<T>(
     config: &Config,
     activity: String,
@@ -519,7 +522,7 @@ async fn with_health_page<T>(
     result
 }
 
-/// The TLS side of the gRPC listener, which checks certificates by cluster time.
+/// Builds the TLS acceptor of the gRPC listener, which validates certificates against cluster time.
 fn acceptor(config: &Config, identity: &Identity, clock: &ClusterClock) -> Result<TlsAcceptor, Error> {
     let mut tls = tls::server(identity, shared_keys(config)?)?;
     tls.time_provider = Arc::new(clock.clone());
@@ -545,7 +548,7 @@ fn host(config: &Config, api: &Api, data: &DataFolder) -> Option<Host> {
 fn check(config: &Config, member: &Member, address: &str) -> Result<(), Error> {
     let wrong = |key: &str, value: &str, stored: &str| {
         let remedy = format!(
-            "the cluster knows this replica as {stored}; set that again, or remove the replica and let it join anew"
+            "the cluster knows this replica as {stored}; restore that value, or remove the replica and rejoin"
         );
         Err(Error::Config { origin: "configuration".into(), key: key.into(), value: value.into(), remedy })
     };

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn opens_what_it_sealed_and_nothing_else() -> Result<(), Error> {
+    fn only_unmodified_data_sealed_with_the_same_key_opens() -> Result<(), Error> {
         let key = KeyEncryptionKey::generate()?;
         let sealed = key.seal(b"secret")?;
         assert_eq!(key.open(&sealed)?.as_slice(), b"secret");
@@ -104,7 +104,7 @@ mod tests {
             let mut changed = sealed.clone();
             changed[at] ^= 1;
             assert!(key.open(&changed).is_err(), "byte {at} is authenticated");
-            assert!(key.open(&sealed[..at]).is_err(), "cut at {at}");
+            assert!(key.open(&sealed[..at]).is_err(), "truncated at {at}");
         }
         assert!(KeyEncryptionKey::generate()?.open(&sealed).is_err(), "another key");
         let again = KeyEncryptionKey::from_bytes(key.bytes())?;

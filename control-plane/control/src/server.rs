@@ -94,7 +94,7 @@ pub(crate) fn serve(
     Ok(tokio::spawn(async move {
         let served = router.serve_with_incoming_shutdown(incoming, shutdown.cancelled_owned()).await;
         if let Err(error) = served {
-            error!(%error, "the gRPC server ended");
+            error!(%error, "the gRPC server failed");
         }
     }))
 }

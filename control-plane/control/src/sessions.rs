@@ -197,8 +197,8 @@ impl Plane {
         let request = v1::PeerSessionsRequest { filter: Some(filter.clone()), action, limit };
         let gathered = timeout(REPLICA_TIMEOUT, self.ask_replica(&address, request)).await;
         let failed =
-            |status: &Status| debug!(address, reason = status.message(), "a replica gives no sessions");
-        let late = |_| Status::deadline_exceeded("no answer in time");
+            |status: &Status| debug!(address, reason = status.message(), "cannot query a replica");
+        let late = |_| Status::deadline_exceeded("the request timed out");
         gathered.map_err(late).flatten().inspect_err(failed).unwrap_or_default()
     }
 
@@ -355,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_fit_and_lose_nothing() {
+    fn a_split_reply_fits_in_messages_and_keeps_every_session() {
         let session = |number: u64| v1::Session {
             connection: number,
             client_id: "c".repeat(60_000),
@@ -373,6 +373,6 @@ mod tests {
         let seen: Vec<u64> =
             parts.iter().flat_map(|part| &part.sessions).map(|session| session.connection).collect();
         assert_eq!(seen, (0..20).collect::<Vec<_>>());
-        assert_eq!(in_parts(PeerSessionsReply::default()).len(), 1, "a broker without sessions answers too");
+        assert_eq!(in_parts(PeerSessionsReply::default()).len(), 1, "an empty reply still has one part");
     }
 }

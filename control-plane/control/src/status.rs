@@ -1,4 +1,4 @@
-//! The mapping of errors to gRPC status codes; the one table of the control plane.
+//! The control plane's single mapping from errors to gRPC status codes.
 //!
 //! Messages carry the field, the value and the remedy. Internal errors are logged, and not returned to the
 //! caller.
@@ -15,7 +15,7 @@ use tracing::error;
 use crate::error::Error;
 
 /// The message that a replica returns after a fault has stopped it.
-pub(crate) const STOPPED: &str = "this replica has stopped; another one serves";
+pub(crate) const STOPPED: &str = "this replica has stopped; try another replica";
 
 /// Metadata key: the resource is already in the requested state.
 const ALREADY: &str = "already-bin";
@@ -27,12 +27,12 @@ pub(crate) const FIELD: &str = "field-bin";
 pub(crate) const REMEDY: &str = "remedy-bin";
 
 /// Converts an error to the status for the caller.
-#[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 pub(crate) fn status(error: Error) -> Status {
     let code = code(&error);
     if code == Code::Internal {
-        error!(%error, "an internal error");
-        return Status::internal("internal error; the replica's log says more");
+        error!(%error, "internal error");
+        return Status::internal("internal error; see the replica's log");
     }
     let mut status = Status::new(code, message(&error));
     let mut say = |key, text: &[u8]| {
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_those_of_the_api() {
+    fn errors_map_to_the_documented_status_codes() {
         let refusal = |refusal: Refusal| Error::Refused(refusal);
         let exists = Refusal::Exists { what: "device".into(), value: "x".into(), remedy: "y".into() };
         let limit = Refusal::Limit { name: "tenants_max".into(), limit: 1, remedy: "y".into() };
@@ -222,7 +222,7 @@ mod tests {
             (
                 Consensus::Disk { path: "/path".into(), reason: "full".into() }.into(),
                 Code::Unavailable,
-                "another one serves",
+                "try another replica",
             ),
             (Error::Sealed, Code::Internal, "internal error"),
             (Error::Signing("secret".into()), Code::Internal, "internal error"),
@@ -233,7 +233,7 @@ mod tests {
             let status = status(error);
             assert_eq!(status.code(), code, "{shown}");
             assert!(status.message().contains(text), "{shown}: {}", status.message());
-            assert!(code != Code::Internal || !status.message().contains(&shown), "{shown} stays inside");
+            assert!(code != Code::Internal || !status.message().contains(&shown), "{shown} must not leak");
         }
     }
 }

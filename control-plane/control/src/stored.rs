@@ -1,4 +1,4 @@
-//! The replica's applied state, as the watch reads it.
+//! The replica's applied state, as the watch streams read it.
 use std::sync::Arc;
 
 use revoq_consensus::Group;

@@ -44,7 +44,7 @@ mod tests {
     use crate::seal::KeyEncryptionKey;
 
     #[test]
-    fn rotation_keeps_a_few_and_a_drop_keeps_none() -> Result<(), Error> {
+    fn rotation_retains_recent_keys_and_a_reset_retains_none() -> Result<(), Error> {
         let seal = KeyEncryptionKey::generate()?;
         let first = fresh_ticket_keys(&seal, None)?;
         let current = open_ticket_keys(&seal, &first)?.keys[0].clone();

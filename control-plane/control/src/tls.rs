@@ -80,7 +80,7 @@ impl ResolvesServerCert for Keys {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn tls(error: rustls::Error) -> Error {
     Error::Tls(error.to_string())
 }

@@ -1,8 +1,8 @@
-//! Driver: work on the credential state that takes many commands.
+//! Driver: background maintenance of the credential state, which takes many commands.
 //!
 //! The leader repairs the rows of earlier releases, which also puts [`Feature::DurableRevocation`] in use,
 //! and then links certificates to the authorities that were trusted after them. An operation that depends on
-//! either does it first.
+//! either task completes that task first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) async fn run(plane: Arc<Plane>, stop: CancellationToken) {
             match step(&plane).await {
                 Ok(true) => continue,
                 Ok(false) => {}
-                Err(error) => debug!(%error, "the upkeep of the credential state is postponed"),
+                Err(error) => debug!(%error, "maintenance of the credential state failed; retrying"),
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -70,7 +70,7 @@ impl Plane {
         let was_migrated = query::is_migrated(&self.stale_read()?)?;
         self.propose(ACTOR, Operation::Repair {}).await??;
         if !was_migrated && query::is_migrated(&self.stale_read()?)? {
-            info!("the credential state has format 3");
+            info!("migrated the credential state to format 3");
         }
         Ok(())
     }

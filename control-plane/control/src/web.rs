@@ -137,7 +137,7 @@ where
     tokio::spawn(async move {
         let serving = axum::serve(listener, router).with_graceful_shutdown(shutdown.cancelled_owned());
         if let Err(error) = serving.await {
-            tracing::error!(%error, "the server of the console and the REST API ended");
+            tracing::error!(%error, "the web server failed");
         }
     })
 }
@@ -190,7 +190,7 @@ async fn renew(files: ServerFiles, current: Arc<Current>, shutdown: Cancellation
         match files.read() {
             Ok(key) => current.key.store(Arc::new(key)),
             // The previous certificate stays in use.
-            Err(error) => tracing::warn!(%error, "the server certificate cannot be read again"),
+            Err(error) => tracing::warn!(%error, "cannot reload the server certificate"),
         }
     }
 }
@@ -205,9 +205,9 @@ impl ServerFiles {
         let chain = pem::decode_all("certificate", pem::CERTIFICATE, &text(&self.certificate)?);
         let chain = chain.map_err(|error| wrong(&self.certificate, error.to_string()))?;
         let key = PrivateKeyDer::from_pem_slice(text(&self.key)?.as_bytes());
-        let key = key.map_err(|error| wrong(&self.key, format!("there is no private key in it: {error}")))?;
+        let key = key.map_err(|error| wrong(&self.key, format!("no private key found: {error}")))?;
         let chain = chain.into_iter().map(CertificateDer::from).collect();
         CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider())
-            .map_err(|error| wrong(&self.key, format!("it does not go with the certificate: {error}")))
+            .map_err(|error| wrong(&self.key, format!("the key does not match the certificate: {error}")))
     }
 }

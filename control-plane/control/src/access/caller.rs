@@ -13,7 +13,7 @@ const BROKER: &str = "broker ";
 /// A caller that the access layer has accepted. Stored in the extensions of each request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Caller {
-    /// Without a client certificate.
+    /// A caller without a client certificate.
     Anonymous,
     Administrator {
         name: AdministratorName,
@@ -22,7 +22,7 @@ pub(crate) enum Caller {
         role: Role,
         /// The tenant that the administrator is restricted to; `None` for the whole cluster.
         tenant: Option<TenantName>,
-        /// The tenant that this call asks to be limited to; see [`Caller::scope`].
+        /// The tenant scope requested for this call; see [`Caller::scope`].
         requested: Option<TenantName>,
     },
     Broker {
@@ -31,7 +31,7 @@ pub(crate) enum Caller {
     },
     Replica {
         name: String,
-        /// As for an administrator: a replica's certificate can also be used to administer the cluster.
+        /// The requested tenant scope. A replica's certificate can also be used to administer the cluster.
         requested: Option<TenantName>,
     },
     /// A node that is joining and authenticates with a join token.
@@ -44,7 +44,7 @@ pub(crate) enum Caller {
 }
 
 impl Caller {
-    /// The same caller, for a call that asks to be limited to `tenant`.
+    /// Sets the tenant scope that the call requested.
     pub(crate) fn limited_to(mut self, tenant: Option<TenantName>) -> Caller {
         if let Caller::Administrator { requested, .. } | Caller::Replica { requested, .. } = &mut self {
             *requested = tenant;
@@ -52,13 +52,13 @@ impl Caller {
         self
     }
 
-    /// The tenant that the call is limited to: the caller's own, or else the requested one. `None`: the whole
-    /// cluster.
+    /// Returns the tenant that the call is limited to: the caller's own, or else the requested one. `None`
+    /// means the whole cluster.
     pub(crate) fn scope(&self) -> Option<&TenantName> {
         self.bound_to().or(self.requested())
     }
 
-    /// The tenant of a request that needs one and names none.
+    /// Returns the tenant to use if a request does not name one.
     pub(crate) fn default_tenant(&self) -> TenantName {
         self.scope().cloned().unwrap_or_default()
     }

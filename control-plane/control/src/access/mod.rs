@@ -39,8 +39,8 @@ use requirement::{Requirement, requirement};
 pub(crate) use scope::{Reach, check_tenant_active};
 pub(crate) use secrets::Browser;
 
-/// A replica may have joined without this replica's knowledge unless the newest applied entry is more than
-/// this much later than its certificate.
+/// An unknown replica is presumed to have just joined, unless the newest applied entry is more than this many
+/// milliseconds newer than its certificate.
 const JOINING_MS: u64 = 60_000;
 /// The audit action of a join.
 const JOIN: &str = "node.join";
@@ -172,7 +172,7 @@ pub(crate) fn check_proof(secret: Option<&Secret>, proof: &[u8], sharers: &str) 
     if secret.is_some_and(|secret| secret.is_proven_by(proof)) {
         return Ok(());
     }
-    Err(Status::permission_denied(format!("the secret of the {sharers} is another one")))
+    Err(Status::permission_denied(format!("the secret does not match that of the {sharers}")))
 }
 
 /// Whether callers rely on the response being authoritative. Calls between replicas and health checks are
@@ -352,7 +352,7 @@ where
     }
 }
 
-/// The tenant that the metadata of a gRPC call limits it to.
+/// Returns the tenant scope requested in the metadata of a gRPC call.
 fn requested_tenant(headers: &HeaderMap) -> Result<Option<TenantName>, Error> {
     let mut values =
         headers.get_all(TENANT_SCOPE).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));

@@ -86,7 +86,7 @@ actions! {
     SetTopicMap: "TopicMaps.Set", Administrator;
     DeleteTopicMap: "TopicMaps.Delete", Administrator;
     ListTopicMaps: "TopicMaps.List", Auditor;
-    // Tenants and authorities need more: see `Access::permit_transition`.
+    // Tenants and authorities need a higher role: see `AccessControl::permit_transition`.
     Transition: "Credentials.Transition", Operator;
     Fence: "Credentials.Fence", Auditor;
     WatchEvents: "Credentials.Watch", Auditor;
@@ -123,7 +123,7 @@ impl<'a> Permit<'a> {
         self.0
     }
 
-    /// The tenant that the call is limited to; `None`: all. See [`Caller::scope`].
+    /// The tenant that the call is limited to, or `None` for all tenants. See [`Caller::scope`].
     pub(crate) fn tenant(self) -> Option<&'a TenantName> {
         self.0.scope()
     }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_contain_each_other_and_replicas_have_all() {
+    fn higher_roles_include_lower_ones_and_replicas_have_all() {
         let roles = [Role::Auditor, Role::Operator, Role::Administrator];
         for (held, role) in roles.iter().enumerate() {
             for (needed, other) in roles.iter().enumerate() {

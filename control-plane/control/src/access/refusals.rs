@@ -12,7 +12,7 @@ use crate::plane::Plane;
 const BURST: u64 = 50;
 const PER_SECOND: u64 = 5;
 
-/// Writes refusals into the log.
+/// Records rejected calls in the audit log.
 #[derive(Default)]
 pub(super) struct Refusals {
     bucket: Mutex<Bucket>,
@@ -48,7 +48,7 @@ impl Refusals {
     /// Writes the entry in the background, so that the response does not wait for it.
     pub(super) fn record(&self, plane: &Arc<Plane>, actor: String, action: &str, code: &str, detail: &str) {
         if !self.bucket.lock().take(plane.clock.tick()) {
-            debug!(actor, action, "a refusal beyond the rate of the audit log");
+            debug!(actor, action, "a rejected call was not audited: rate limit exceeded");
             return;
         }
         let operation = Operation::RecordRefusal {
@@ -60,7 +60,7 @@ impl Refusals {
         let plane = Arc::clone(plane);
         tokio::spawn(async move {
             if let Err(error) = plane.propose(&actor, operation).await {
-                debug!(%error, "a refusal is not in the audit log");
+                debug!(%error, "cannot audit a rejected call");
             }
         });
     }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_and_then_a_rate() {
+    fn the_bucket_allows_a_burst_and_then_a_steady_rate() {
         let mut bucket = Bucket::default();
         let taken = |bucket: &mut Bucket, now| (0..1_000).filter(|_| bucket.take(now)).count();
         assert_eq!(taken(&mut bucket, 1), 50);

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_of_the_protos_has_one_and_no_other() -> Result<(), prost::DecodeError> {
+    fn every_grpc_method_has_exactly_one_requirement() -> Result<(), prost::DecodeError> {
         let set = FileDescriptorSet::decode(revoq_proto::FILE_DESCRIPTOR_SET)?;
         let mut wire = BTreeSet::new();
         for file in &set.file {
@@ -111,13 +111,13 @@ mod tests {
         });
         let actions = Action::ALL.iter().map(|action| action.name().to_owned());
         let known: Vec<String> = listed.flatten().chain(actions).collect();
-        assert_eq!(known.len(), wire.len(), "each stands in one place");
+        assert_eq!(known.len(), wire.len(), "each method is listed once");
         assert_eq!(known.into_iter().collect::<BTreeSet<_>>(), wire);
         Ok(())
     }
 
     #[test]
-    fn anonymous_calls_are_few() {
+    fn only_the_listed_methods_allow_anonymous_callers() {
         assert_eq!(requirement("/revoq.v1.Cluster/Root"), Some(Anyone));
         assert_eq!(requirement("/revoq.v1.Cluster/Status"), Some(Requirement::May(Action::ShowCluster)));
         assert_eq!(requirement("/revoq.v1.Cluster/Nothing"), None);

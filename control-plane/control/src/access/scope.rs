@@ -1,8 +1,8 @@
-//! Tenant scope: what a call that is limited to one tenant may reach.
+//! Tenant scope: restricts a call to the resources of one tenant.
 //!
 //! Each transport passes the requested tenant to [`Caller::limited_to`], and [`Caller::scope`] resolves it.
-//! Operations get the result from their [`Permit`](super::Permit), which is granted only for a [`Reach`]
-//! within the scope.
+//! Operations get the result from their [`Permit`](super::Permit), which is granted only for an
+//! [`AccessTarget`] within the scope.
 
 use revoq_credentials::{State, TenantName, query};
 use revoq_rows::Reader;
@@ -21,7 +21,7 @@ pub(crate) enum Reach<'a> {
     TenantItself(&'a TenantName),
     /// Anything within the scope. The operation filters by [`Permit::tenant`](super::Permit::tenant).
     Visible,
-    /// As `Visible`, for cluster-wide callers only.
+    /// Like `Visible`, but only for cluster-wide callers.
     Infrastructure,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn required_administrator(caller: &Caller, reach: Reach<'_>) -> Optio
     Some(format!("an administrator of tenant {other}"))
 }
 
-/// Rejects a request that reaches beyond the tenant that the call asked to be limited to.
+/// Rejects a request that reaches beyond its requested tenant scope.
 pub(super) fn check_requested(caller: &Caller, reach: Reach<'_>) -> Result<(), Error> {
     let Some(requested) = caller.requested() else { return Ok(()) };
     let remedy = match reach {

@@ -39,8 +39,8 @@ impl Access {
     pub(crate) async fn by_browser(&self, secret: &str, is_link: bool) -> Result<Browser, Error> {
         let unknown = || {
             self.unknown(match is_link {
-                true => "this link was opened before, or has expired: `revoqctl console` gives another",
-                false => "you are signed out: `revoqctl console` gives a link",
+                true => "this link was opened before, or has expired: run `revoqctl console` for a new one",
+                false => "you are signed out: run `revoqctl console` for a sign-in link",
             })
         };
         let fingerprint = self.fingerprint(secret, browser_fingerprint).await.ok_or_else(unknown)?;
@@ -65,8 +65,8 @@ impl Access {
         tokio::spawn(async move { plane.propose(ACTOR, Operation::SignIn { step }).await.map(|_| ()) });
     }
 
-    /// Returns the fingerprint of the secret in `secret.revision`. A lagging replica first waits for that
-    /// revision.
+    /// Returns the fingerprint of the secret in `text`, which has the form `SECRET.REVISION`. A lagging
+    /// replica first waits for that revision.
     async fn fingerprint(
         &self,
         text: &str,

@@ -1,7 +1,7 @@
 //! Taking backups, and bootstrapping a cluster from one.
 //!
 //! A backup file consists of a line of text ([`Summary`](revoq_proto::backup::Summary)), a salt, and
-//! [sealed](seal) chunks, which only the replicas' secret opens:
+//! [sealed](seal) chunks, which can be decrypted only with the replicas' secret:
 //!
 //! 1. the key-encryption key;
 //! 2. the rows of the credential state at one revision, in one or more chunks;
@@ -20,7 +20,7 @@ mod take;
 pub(crate) use restore::{AWAITS_REPLAY, restore};
 pub(crate) use take::{Contents, Parts, take};
 
-/// A chunk ends with the row that takes it above this size, in bytes.
+/// A chunk is closed as soon as it exceeds this size, in bytes.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A key and its value.

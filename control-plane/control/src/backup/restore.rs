@@ -58,7 +58,7 @@ pub(crate) async fn restore(
     store.close().await;
 
     if let Some(applied) = summary.messages {
-        // Sessions keep their holders. The leader finds those processes lost, as after any crash.
+        // Sessions still name their broker processes, which the leader declares lost, as after any crash.
         // Like a recovered log, this one starts above the lost one however old the backup is.
         let index = (now.max(summary.header.time).0 * INDEXES_PER_MS).max(applied + 1);
         let beginning =
@@ -91,7 +91,7 @@ impl<'a> Section<'a> {
         while self.rows.as_slice().is_empty() {
             let Some(chunk) = self.chunks.next()?.filter(|chunk| !chunk.is_empty()) else { return Ok(None) };
             let rows = revoq_rows::decode::<Vec<Row>>(&chunk);
-            self.rows = rows.map_err(|error| format!("its rows cannot be read: {error}"))?.into_iter();
+            self.rows = rows.map_err(|error| format!("cannot decode its rows: {error}"))?.into_iter();
         }
         Ok(self.rows.next())
     }
@@ -106,6 +106,7 @@ impl Iterator for Section<'_> {
     }
 }
 
+/// Prepares the first replica of a restored cluster.
 struct Founder<'a> {
     config: &'a Config,
     data: &'a DataFolder,

@@ -102,19 +102,19 @@ impl<R: BufRead> Opener<R> {
         let length = opened.map_err(|_| REFUSED)?.len();
         chunk.truncate(length);
         if is_last && !self.source.fill_buf().map_err(cut)?.is_empty() {
-            return Err("something follows the end of the backup".to_owned());
+            return Err("unexpected data after the end of the backup".to_owned());
         }
         self.is_over = is_last;
         Ok(Some(chunk))
     }
 }
 
-const REFUSED: &str = "the file was changed, or the cluster that was backed up had another `secret`";
+const REFUSED: &str = "the file was modified, or the backup was taken with a different `secret`";
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn cut(error: std::io::Error) -> String {
     match error.kind() {
-        std::io::ErrorKind::UnexpectedEof => "the end of the backup is missing".to_owned(),
+        std::io::ErrorKind::UnexpectedEof => "the backup is truncated".to_owned(),
         _ => error.to_string(),
     }
 }
@@ -156,7 +156,7 @@ mod tests {
         let whole = parts.concat();
         assert_eq!(open(&own, &whole).expect("opens"), ["one", "two", "three"]);
         for end in 0..whole.len() {
-            open(&own, &whole[..end]).expect_err("it was cut");
+            open(&own, &whole[..end]).expect_err("truncated");
         }
         for at in 0..whole.len() {
             let mut changed = whole.clone();
@@ -169,7 +169,7 @@ mod tests {
             open(&own, &other).expect_err("chunks are missing or moved");
         }
         let other = open(&secret(&SECRET.replace('0', "1")), &whole).expect_err("another secret");
-        assert!(other.contains("another `secret`"), "{other}");
+        assert!(other.contains("a different `secret`"), "{other}");
         let mixed = [parts[0].clone(), sealed()[1].clone(), parts[2].clone(), parts[3].clone()].concat();
         open(&own, &mixed).expect_err("a chunk of another backup");
     }

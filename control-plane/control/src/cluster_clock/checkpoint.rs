@@ -1,4 +1,4 @@
-//! The file in which cluster time survives a restart.
+//! Persists cluster time across restarts.
 
 use revoq_credentials::Millis;
 use revoq_credentials::cluster_time::Checkpoint;
@@ -18,10 +18,10 @@ struct Stored {
     boot_id: Option<String>,
 }
 
-/// An unreadable checkpoint counts as none: refusing to start would block revocations.
+/// An unreadable checkpoint is ignored, because refusing to start would block revocations.
 pub(super) fn load(data: &DataFolder) -> Option<Checkpoint> {
     let stored = data.clock::<Stored>();
-    let stored = stored.inspect_err(|error| warn!(%error, "the stored cluster time is ignored")).ok()??;
+    let stored = stored.inspect_err(|error| warn!(%error, "ignoring the stored cluster time")).ok()??;
     let is_same_boot = stored.boot_id.is_some() && stored.boot_id == boot_id();
     Some(Checkpoint { time: Millis(stored.time_ms), monotonic: stored.monotonic_ms.filter(|_| is_same_boot) })
 }

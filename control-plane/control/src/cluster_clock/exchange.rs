@@ -78,7 +78,7 @@ impl Plane {
         }
     }
 
-    /// The voters, and those of them that are other replicas.
+    /// Returns a summary of the voters, and the voters other than this replica.
     fn voters(&self) -> (Voters, Vec<Member>) {
         let status = self.group.status();
         let mut others = status.members;

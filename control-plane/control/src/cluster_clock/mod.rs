@@ -22,7 +22,7 @@ use crate::data::DataFolder;
 use crate::error::Error;
 pub(crate) use exchange::run;
 
-/// The clock by which a replica decides. Clones share their state.
+/// The source of cluster time for a replica's decisions. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterClock {
     local: Clock,
@@ -54,12 +54,12 @@ impl ClusterClock {
         self.with(|time, local| time.now(local))
     }
 
-    /// The time for commands and log entries, and for comparing with times that they stored.
+    /// The timestamp for commands and log entries, and for comparisons with their stored timestamps.
     pub(crate) fn stamp(&self) -> Millis {
         self.with(|time, local| time.stamp(local))
     }
 
-    /// The stamp, if it is verified.
+    /// The same as `stamp`, or `None` if the time is not verified.
     pub(crate) fn verified(&self) -> Option<Millis> {
         self.with(|time, local| time.is_verified().then(|| time.stamp(local)))
     }
@@ -69,7 +69,7 @@ impl ClusterClock {
         self.with(|time, local| time.skew(local.wall, local.monotonic)).unwrap_or(0)
     }
 
-    /// Takes the wall clock as correct.
+    /// Accepts the local wall clock as correct.
     pub(crate) fn accept(&self) {
         self.with(ClusterTime::accept);
     }

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 
 use crate::plane::Plane;
 
-/// The least time between two warnings in the log.
+/// The minimum time between two warnings in the log.
 const LOG_INTERVAL_MS: u64 = 5 * 60_000;
 
 /// Logs the skew of this replica's clock, at a limited rate.
@@ -64,7 +64,7 @@ fn outvoted(node: u64, skew: &str) -> String {
     )
 }
 
-/// "40d ahead of" or "5s behind"; `None` within the tolerance.
+/// Formats a skew, for example as "40d ahead of" or "5s behind". Returns `None` within the tolerance.
 fn describe(skew_ms: i64) -> Option<String> {
     let rounded = Duration::from_secs((skew_ms.unsigned_abs() + 500) / 1_000);
     let direction = if skew_ms > 0 { "ahead of" } else { "behind" };

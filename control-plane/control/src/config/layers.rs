@@ -10,7 +10,7 @@ use crate::error::{Error, shortened};
 /// `listen` is read from `REVOQ_CONTROL_LISTEN`, `join.token` from `REVOQ_CONTROL_JOIN_TOKEN`.
 pub const ENVIRONMENT_PREFIX: &str = "REVOQ_CONTROL_";
 
-/// Every key.
+/// All configuration keys.
 pub(super) const KEYS: [&str; 29] = [
     "name",
     "data",
@@ -60,7 +60,7 @@ pub struct Args {
     #[arg(long)]
     pub name: Option<String>,
     /// Data directory.
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIRECTORY")]
     pub data: Option<String>,
     /// Address to listen on for gRPC [default: port 9440 on all interfaces, which needs --advertise].
     #[arg(long, value_name = "IP:PORT")]
@@ -179,14 +179,14 @@ fn build(args: &Args, values: &[Value]) -> Result<Config, Error> {
         Err(Error::Config { origin, key, value: String::new(), remedy })
     };
     if config.name.is_empty() {
-        return missing("name", "is needed: give this replica a name");
+        return missing("name", "required; give this replica a name");
     }
     if config.data.as_os_str().is_empty() {
-        return missing("data", "is needed: name a folder for the replica's data");
+        return missing("data", "required; set a directory for the replica's data");
     }
     match &config.join {
         Some(join) if join.endpoints.is_empty() => {
-            return missing("join.endpoints", "is needed with join.token: name replicas of the cluster");
+            return missing("join.endpoints", "required with join.token; list the cluster's replicas");
         }
         _ => {}
     }

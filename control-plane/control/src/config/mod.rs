@@ -80,7 +80,7 @@ fn new_settings() -> Vec<(String, String)> {
 /// How to join an existing cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Join {
-    /// From `revoqctl cluster join`.
+    /// The join token, from `revoqctl cluster join`.
     pub token: String,
     /// The `host:port` of replicas, in any order.
     pub endpoints: Vec<String>,
@@ -129,7 +129,7 @@ impl Default for Timings {
 pub struct Limits {
     /// The maximum number of open gRPC connections. Further ones wait in the listen backlog.
     pub connections: usize,
-    /// TLS handshakes in flight; more are dropped.
+    /// The maximum number of concurrent TLS handshakes. Further connections are dropped.
     pub handshakes: usize,
     /// The memory limit in bytes, to which caches and buffers are sized. `None` detects it.
     pub memory: Option<usize>,
@@ -199,7 +199,7 @@ impl Config {
         }
         self.check_replicas()?;
         if self.restore.is_some() && self.secret.is_none() {
-            return wrong("secret", "", "is needed with restore: the one with which the backup was made");
+            return wrong("secret", "", "required with restore; use the secret of the backed-up cluster");
         }
         if self.advertised().is_none() && self.listen.ip().is_unspecified() {
             let remedy = "set advertise to the host:port at which others reach this replica, \
@@ -210,7 +210,7 @@ impl Config {
         let times = &self.timings;
         if times.election_min < times.heartbeat * 2 || times.election_max <= times.election_min {
             let value = format!("{:?}", times.election_min);
-            let remedy = "at least twice timings.heartbeat, and below timings.election_max";
+            let remedy = "must be at least twice timings.heartbeat, and below timings.election_max";
             return wrong("timings.election_min", &value, remedy);
         }
         Ok(())
@@ -237,10 +237,10 @@ impl Config {
                 wrong("web_listen", &listen.to_string(), remedy)
             }
             Some(files) if files.certificate.as_os_str().is_empty() => {
-                wrong("web_certificate", "", "is needed with web_key")
+                wrong("web_certificate", "", "required with web_key")
             }
             Some(files) if files.key.as_os_str().is_empty() => {
-                wrong("web_key", "", "is needed with web_certificate")
+                wrong("web_key", "", "required with web_certificate")
             }
             _ => Ok(()),
         }
@@ -250,13 +250,13 @@ impl Config {
         match (&self.replicas, &self.secret) {
             (None, _) => Ok(()),
             (Some(_), None) => {
-                wrong("secret", "", "is needed with replicas: the same random text on all of them")
+                wrong("secret", "", "required with replicas; use the same random string on every replica")
             }
             (Some(_), _) if self.join.is_some() => {
-                wrong("join.token", "…", "leave it out: with replicas and secret this one joins by itself")
+                wrong("join.token", "…", "remove it; with replicas and secret, joining is automatic")
             }
             (Some(replicas), _) if replicas.address(&self.name).is_none() => {
-                wrong("replicas", "…", &format!("this replica, {}, is not among them", self.name))
+                wrong("replicas", "…", &format!("this replica, {}, is not in the list", self.name))
             }
             (Some(replicas), _)
                 if self.advertise.as_deref().is_some_and(|own| replicas.address(&self.name) != Some(own)) =>
@@ -264,7 +264,7 @@ impl Config {
                 wrong(
                     "advertise",
                     self.advertise.as_deref().unwrap_or_default(),
-                    "replicas names another address for this one",
+                    "differs from this replica's address in replicas",
                 )
             }
             _ => Ok(()),
@@ -275,7 +275,7 @@ impl Config {
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         match key {
             "name" => value.parse::<NodeName>().map(|_| self.name = value.to_owned()).map_err(text),
-            "data" if value.is_empty() => Err("expected a folder".to_owned()),
+            "data" if value.is_empty() => Err("expected a directory".to_owned()),
             "data" => {
                 self.data = PathBuf::from(value);
                 Ok(())
@@ -326,7 +326,7 @@ fn wrong(key: &str, value: &str, remedy: &str) -> Result<(), Error> {
     Err(Error::Config { origin, key, value: value.to_owned(), remedy: remedy.to_owned() })
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn text(error: impl ToString) -> String {
     error.to_string()
 }

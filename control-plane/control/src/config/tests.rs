@@ -42,7 +42,7 @@ fn layers_override_each_other() {
 }
 
 #[test]
-fn replicas_that_are_told_of_each_other_need_no_address_of_their_own() {
+fn the_replica_list_supplies_the_advertised_address() {
     let file =
         format!("replicas = ['a=a.example:1', 'b=b.example:1']\nsecret = '{SECRET}'\nlisten = '0.0.0.0:1'");
     let config = load(file, &[], Args { listen: None, ..args() }).expect("a configuration");
@@ -69,7 +69,7 @@ fn errors_name_origin_key_and_value() {
         ("join.endpoints = 'a:1, b'", "FILE: join.endpoints = \"a:1, b\": expected host:port"),
         ("x = 1\nname = ", "FILE: line 2: "),
         ("replicas = 'a'", "FILE: replicas = \"a\": expected NAME=HOST:PORT"),
-        ("replicas = 'a=h:1'", "configuration: secret = \"\": is needed with replicas"),
+        ("replicas = 'a=h:1'", "configuration: secret = \"\": required with replicas"),
         ("secret = 'short'", "FILE: secret = \"…\": expected at least 32 random"),
         (
             &format!("replicas = 'b=h:1'\nsecret = '{SECRET}'"),
@@ -77,9 +77,9 @@ fn errors_name_origin_key_and_value() {
         ),
         (
             &format!("replicas = 'a=h:1'\nsecret = '{SECRET}'\nadvertise = 'g:1'"),
-            "configuration: advertise = \"g:1\": replicas names another",
+            "configuration: advertise = \"g:1\": differs from this replica's address",
         ),
-        ("timings.election_min = '3s'", "configuration: timings.election_min = \"3s\": at least twice"),
+        ("timings.election_min = '3s'", "configuration: timings.election_min = \"3s\": must be at least"),
     ] {
         let error = load(file, &[], args()).expect_err(file);
         assert!(error.starts_with(expected), "{file}: {error}");
@@ -87,7 +87,7 @@ fn errors_name_origin_key_and_value() {
 }
 
 #[test]
-fn origins_besides_the_file() {
+fn errors_name_origins_other_than_the_file() {
     let environment = [("REVOQ_CONTROL_HTTP_LISTEN", "x")];
     let error = load("", &environment, args()).expect_err("environment");
     assert!(
@@ -97,7 +97,7 @@ fn origins_besides_the_file() {
     let error = load("", &[], Args { http_listen: Some("y".into()), ..args() }).expect_err("flag");
     assert!(error.starts_with("flag --http-listen: http_listen = \"y\""), "{error}");
     let error = load("", &[], Args { name: None, ..args() }).expect_err("name");
-    assert!(error.starts_with("FILE: name = \"\": is needed"), "{error}");
+    assert!(error.starts_with("FILE: name = \"\": required"), "{error}");
     let error = load("", &[], Args { listen: Some("0.0.0.0:1".into()), ..args() }).expect_err("advertise");
     assert!(error.contains("listen = \"0.0.0.0:1\": set advertise"), "{error}");
     let missing = Args { config: Some("/does/not/exist".into()), ..args() };
@@ -106,7 +106,7 @@ fn origins_besides_the_file() {
 }
 
 #[test]
-fn a_file_is_the_same_in_each_form_in_which_it_is_saved() {
+fn encodings_and_line_endings_do_not_change_the_result() {
     let plain = "# Ger\u{e4}t\ndata = '/daten/\u{e4}'\ntimings.drain = '1m 30s'\ntimings.compare = '1.5s'\n";
     let utf16: Vec<u8> = format!("\u{feff}{plain}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let args = || Args { data: None, ..args() };
@@ -124,7 +124,7 @@ fn a_file_is_the_same_in_each_form_in_which_it_is_saved() {
     ] {
         assert_eq!(load(&saved, &[], args()).as_ref(), Ok(&expected), "{saved:?}");
     }
-    let error = load(b"name = 'a'\ndata = '/daten/\xe4'\n", &[], args()).expect_err("in no named encoding");
+    let error = load(b"name = 'a'\ndata = '/daten/\xe4'\n", &[], args()).expect_err("unsupported encoding");
     assert_eq!(
         error,
         "FILE: line 2 is neither UTF-8 nor UTF-16 with a byte-order mark; save the file as UTF-8"

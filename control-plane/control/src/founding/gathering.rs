@@ -95,7 +95,7 @@ fn answer(
     let (incoming, stop) = (listener.incoming(stop.clone()), stop.clone());
     Ok(async move {
         if let Err(error) = router.serve_with_incoming_shutdown(incoming, stop.cancelled_owned()).await {
-            warn!(%error, "other replicas get no answers");
+            warn!(%error, "the discovery server failed");
         }
     })
 }
@@ -135,14 +135,14 @@ impl Seeker<'_> {
                     Err(status) => reasons.push(format!("{name}: {}", status.message())),
                 },
                 Ok(answer) if answer.replicas != self.roster.digest() => {
-                    reasons.push(format!("{name}: it was told of other replicas"));
+                    reasons.push(format!("{name}: its `replicas` setting differs"));
                 }
                 Ok(_) => {}
             }
         }
         match self.roster.first() {
             Some(first) if reasons.is_empty() && first == self.name => Ok(Gathered::Founds),
-            Some(first) if reasons.is_empty() => Err(vec![format!("{first}: it founds the cluster")]),
+            Some(first) if reasons.is_empty() => Err(vec![format!("{first}: it will bootstrap the cluster")]),
             _ => Err(reasons),
         }
     }

@@ -76,21 +76,22 @@ impl Host {
         let seat = seats.into_iter().find(|seat| seat.name.as_str() == request.name);
         let address = seat.map(|seat| seat.address).ok_or_else(|| {
             Error::Precondition(format!(
-                "the cluster is not to have a replica {}: `revoqctl cluster resize` changes that",
+                "{} is not in the cluster's replica list; add it with `revoqctl cluster resize`",
                 crate::error::shortened(&request.name)
             ))
         })?;
         let found = meet(&address, &self.secret).await;
         let found = found.map_err(|status| {
             Error::Unavailable(format!(
-                "replica {} is not reached at {address}: {}",
+                "replica {} is unreachable at {address}: {}",
                 request.name,
                 status.message()
             ))
         })?;
         if found.name != request.name || !found.cluster.is_empty() || request.address != address {
             return Err(Error::Precondition(format!(
-                "at {address} there is {}, and not a replica {} without data: give each its own name and address",
+                "found {} at {address}, but expected replica {} with an empty data directory; give each \
+                 replica its own name and address",
                 crate::error::shortened(&found.name),
                 request.name
             )));
@@ -111,10 +112,10 @@ impl Founding for Host {
         let request = request.into_inner();
         self.check(&request.proof)?;
         let Standing::Member(api, _) = &self.standing else {
-            return Err(Status::unavailable(format!("replica {} has no cluster itself", self.name)));
+            return Err(Status::unavailable(format!("replica {} has no cluster yet", self.name)));
         };
         if self.cluster()?.is_empty() {
-            return Err(Status::unavailable("the cluster is being founded"));
+            return Err(Status::unavailable("the cluster is being bootstrapped"));
         }
         let join = request.join.unwrap_or_default();
         self.check_applicant(api, &join).await?;
@@ -128,7 +129,7 @@ impl Founding for Host {
         let request = request.into_inner();
         self.check(&request.proof)?;
         let Standing::Member(api, _) = &self.standing else {
-            return Err(Status::unavailable(format!("replica {} has no cluster itself", self.name)));
+            return Err(Status::unavailable(format!("replica {} has no cluster yet", self.name)));
         };
         let revision = api.resize(&Caller::Local, request.replicas).await?.0;
         Ok(Response::new(v1::ResizeBySecretResponse { revision }))

@@ -29,13 +29,13 @@ impl Majority {
         let voters = status().members.iter().filter(|member| member.voter).count();
         if voters < self.needed {
             return Some(format!(
-                "the cluster is being founded: {voters} of its replicas vote, and it serves when {} do",
+                "the cluster is being bootstrapped: it has {voters} of the {} voters that it needs to serve",
                 self.needed
             ));
         }
         self.is_awaited.store(false, Ordering::Relaxed);
         if let Err(error) = self.data.end_gathering() {
-            tracing::warn!(%error, "the next start waits for a majority again");
+            tracing::warn!(%error, "cannot record the initial majority; the next start waits for it again");
         }
         None
     }

@@ -6,9 +6,9 @@
 //! - [`Roster`] is the configured list of replicas.
 //! - The shared [secret](revoq_proto::secret) authenticates replicas before a cluster exists, and when they
 //!   rejoin.
-//! - [`gather`] runs discovery until the replica has joined a cluster or may bootstrap one.
-//! - [`Host`] serves discovery requests.
-//! - [`Majority`] keeps a new cluster from serving too early.
+//! - [`discover`] runs discovery until the replica has joined a cluster or may bootstrap one.
+//! - [`DiscoveryService`] serves discovery requests.
+//! - [`InitialMajority`] keeps a new cluster from serving too early.
 
 mod cluster;
 mod gathering;

@@ -26,7 +26,7 @@ impl Roster {
                 return Err(format!("expected NAME=HOST:PORT for each replica, not {entry:?}"));
             };
             if replicas.insert(name.to_owned(), address.to_owned()).is_some() {
-                return Err(format!("{name} stands there twice"));
+                return Err(format!("{name} is listed twice"));
             }
         }
         if !(1..=REPLICAS_MAX).contains(&replicas.len()) {
@@ -46,7 +46,7 @@ impl Roster {
     /// Returns the replicas in the form that the cluster stores at bootstrap.
     pub(crate) fn seats(&self) -> Vec<Seat> {
         let seat = |(name, address): (&String, &String)| {
-            let name = name.parse().expect("it was checked");
+            let name = name.parse().expect("validated by `parse`");
             Seat { name, address: address.clone() }
         };
         self.0.iter().map(seat).collect()
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_of_replicas_says_nothing() -> Result<(), String> {
+    fn the_order_of_replicas_is_irrelevant() -> Result<(), String> {
         let one = Roster::parse("b=b.example:1, a=a.example:1\n,")?;
         let other = Roster::parse("a=a.example:1,b=b.example:1")?;
         assert_eq!((one.digest(), one.first()), (other.digest(), Some("a")));
@@ -102,12 +102,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_entry() {
         for (text, expected) in [
             ("", "1 to 31"),
             ("a", "not \"a\""),
             ("a=b", "not \"a=b\""),
-            ("a=h:1,a=h:2", "a stands there twice"),
+            ("a=h:1,a=h:2", "a is listed twice"),
             ("=h:1", "not \"=h:1\""),
         ] {
             let error = Roster::parse(text).expect_err(text);

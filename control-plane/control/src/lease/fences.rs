@@ -46,7 +46,7 @@ impl LeaseKeeper {
         revision: u64,
     ) -> Result<impl Stream<Item = Result<FenceUpdate, Status>> + use<>, Status> {
         self.settle(revision).await?;
-        // Check both under one lock, because a new term starts with an empty account.
+        // Check both under one lock, because a new term starts with an empty lease table.
         let covering = |leases: &mut Leases| leases.term().filter(|_| leases.covers(revision));
         let term = self.leases(covering)?.ok_or_else(moved)?;
         let watched = Watched {

@@ -1,4 +1,4 @@
-//! Drives [`Leases`]: supplies the time, rows and settings, proves the leadership, and issues grants.
+//! Drives [`LeaseTracker`]: supplies the time, rows and settings, proves the leadership, and issues grants.
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub(super) struct Account {
     settings: Settings,
     /// Setting changes up to this revision are in `leases`.
     settings_at: u64,
-    /// The last values read from [`Marks`].
+    /// The last values read from [`ChangeTracker`].
     nodes: u64,
     restored: u64,
     /// The nodes that renew their leases.
@@ -117,7 +117,7 @@ impl LeaseKeeper {
             if self.unsettled()
                 && let Err(status) = self.settle(0).await
             {
-                debug!(reason = status.message(), "the leadership is not settled yet");
+                debug!(reason = status.message(), "the leadership is not confirmed yet");
             }
             // One proof serves all pending renewals. Those that arrive meanwhile share the next one.
             while let Some(batch) = self.begin_proof() {
@@ -143,7 +143,7 @@ impl LeaseKeeper {
         let proof = self.ground.prove().await;
         let proof = proof.and_then(|proof| match self.ground.withholds()? {
             true => {
-                Err(Error::Unavailable("the audit log of the lost cluster is not replayed yet".to_owned()))
+                Err(Error::Unavailable("the lost cluster's audit log has not been replayed".to_owned()))
             }
             false => Ok(proof),
         });
@@ -162,7 +162,7 @@ impl LeaseKeeper {
                 }
             }
             Err(error) => {
-                debug!(%error, "renewals stay unanswered");
+                debug!(%error, "cannot grant lease renewals");
                 account.leases.failed(batch);
             }
         }
@@ -258,18 +258,18 @@ impl LeaseKeeper {
             }
             Err(Refused::NotLeading) => return Err(not_leading()),
             Err(refused) => {
-                debug!(%refused, "a renewal is refused");
+                debug!(%refused, "rejected a lease renewal");
                 self.counts.limit(Limit::Renewals, usize::from(matches!(refused, Refused::TooMany(_))));
             }
         }
         Ok(())
     }
 
-    /// Brings the account up to date with the state, and calls `ask` with it.
+    /// Brings the lease table up to date with the replicated state, and passes it to the closure.
     pub(super) fn with<T>(&self, ask: impl FnOnce(&mut Account) -> T) -> Result<T, Status> {
         let mut account = self.account.lock();
         if let Err(error) = self.catch_up(&mut account) {
-            warn!(%error, "the leases cannot be brought up to the state");
+            warn!(%error, "cannot update the lease table from the replicated state");
             return Err(Status::unavailable("this replica cannot read its state"));
         }
         Ok(ask(&mut account))
@@ -339,7 +339,7 @@ impl LeaseKeeper {
         }
         let patience = Duration::from_secs(5);
         self.ground.wait_applied(commit, patience).await.map_err(crate::status::status)?;
-        // Marks are set before events are published. If the feed has reached the commit, catching up
+        // Changes are tracked before events are published. If the feed has reached the commit, catching up
         // therefore sees every row change up to it. Reading a thousand rows for each fence would delay its
         // events.
         let published = self.feed.revision() >= commit;
@@ -351,7 +351,7 @@ impl LeaseKeeper {
             }
             Ok::<_, Error>(account.leases.covers(revision))
         })?;
-        // Fails if the proof and the account are from different terms.
+        // Fails if the proof and the lease table are from different terms.
         covered.map_err(crate::status::status)?.then_some(()).ok_or_else(moved)
     }
 
@@ -401,9 +401,9 @@ fn incarnation(bytes: &[u8]) -> Result<IncarnationId, Status> {
 }
 
 pub(super) fn moved() -> Status {
-    Status::unavailable("the leadership has moved")
+    Status::unavailable("the leader has changed")
 }
 
 pub(super) fn not_leading() -> Status {
-    Status::failed_precondition("this replica does not lead")
+    Status::failed_precondition("this replica is not the leader")
 }

@@ -20,7 +20,7 @@ use crate::counts::{Counts, Limit};
 use crate::lease::{LeaseKeeper, Outlet};
 use crate::watch::Watchers;
 
-/// The delay between attempts to reach the leader doubles from the first to the last.
+/// The delay between attempts to reach the leader doubles from the minimum to the maximum.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_LAST: Duration = Duration::from_secs(1);
 
@@ -71,7 +71,7 @@ impl Liaison {
     fn tell_keeper(&self, messages: impl IntoIterator<Item = PeerMessage>) {
         if let Err(status) = self.keeper.receive(messages.into_iter().map(Ok), &self.outlet) {
             // The message is resent to the next leader.
-            debug!(reason = status.message(), "a broker's message found no leader");
+            debug!(reason = status.message(), "the lease keeper rejected a broker's message");
         }
     }
 
@@ -104,7 +104,7 @@ impl Liaison {
                     retry = RETRY_FIRST;
                 }
                 status = work => {
-                    debug!(reason = status.message(), "the stream to the leader ends");
+                    debug!(reason = status.message(), "the stream to the leader ended");
                     let jitter = 0.5 + rand::random::<f64>();
                     sleep(retry.mul_f64(jitter)).await;
                     retry = (retry * 2).min(RETRY_LAST);
@@ -129,11 +129,11 @@ impl Liaison {
         self.liaise(address, peers, outbox)
             .await
             .err()
-            .unwrap_or_else(|| Status::cancelled("the leader ended it"))
+            .unwrap_or_else(|| Status::cancelled("the leader closed the stream"))
     }
 
     fn lead(&self, term: u64) {
-        info!(term, "this replica leads");
+        info!(term, "this replica is now the leader");
         self.keeper.elected(term);
         *self.mode.write() = Mode::Local;
         // Messages from before the mode change are recorded in the watchers. Later ones go to the keeper.
@@ -148,7 +148,7 @@ impl Liaison {
         let messages = unfold(outbox, |outbox| async move { outbox.next().await.map(|next| (next, outbox)) });
         let grants = timeout(CONNECT_TIMEOUT, client.liaise(messages)).await;
         let mut grants =
-            grants.map_err(|_| Status::deadline_exceeded("the leader does not answer"))??.into_inner();
+            grants.map_err(|_| Status::deadline_exceeded("the leader did not respond"))??.into_inner();
         while let Some(LeaderMessage { grant }) = grants.next().await.transpose()? {
             if let Some(grant) = grant {
                 self.watchers.grant(grant);

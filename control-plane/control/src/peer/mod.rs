@@ -1,8 +1,8 @@
 //! Replica-to-replica communication about brokers.
 //!
-//! The leader tracks the leases. Every other replica holds one [`Liaison`] stream to it, which carries its
-//! brokers' messages and their grants. After a leader change, the replica opens a new stream and resends
-//! everything that the previous leader may have known.
+//! The leader tracks the leases. The [`LeaderRelay`] of every other replica holds one stream to it, which
+//! carries the brokers' messages and their grants. After a leader change, the replica opens a new stream and
+//! resends everything that the previous leader may have known.
 mod grants;
 mod liaison;
 mod outbox;

@@ -67,9 +67,9 @@ mod tests {
         assert!(outbox.push(PeerMessage::default()));
         assert!(outbox.next().await.is_some());
         let told = (0..=WAITING_MAX).filter(|_| !outbox.push(PeerMessage::default())).count();
-        assert_eq!(told, 1, "once");
+        assert_eq!(told, 1, "the overflow is reported once");
         assert_eq!(outbox.next().await, None);
         outbox.push(PeerMessage::default());
-        assert_eq!(outbox.next().await, None, "for good");
+        assert_eq!(outbox.next().await, None, "the queue stays closed");
     }
 }

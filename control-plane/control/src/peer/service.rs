@@ -21,7 +21,7 @@ const HEARD_AT_ONCE: usize = 256;
 
 type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// The service that replicas offer each other. Calls must come from replica certificates: the server checks.
+/// The service that replicas offer each other. The access layer requires a replica's certificate.
 pub(crate) struct PeerService {
     plane: Arc<Plane>,
 }
@@ -120,7 +120,7 @@ impl Peer for PeerService {
     }
 
     async fn tap(&self, request: Request<v1::FollowRequest>) -> Result<Response<Self::TapStream>, Status> {
-        let full = || Status::resource_exhausted("too many follow messages at this replica");
+        let full = || Status::resource_exhausted("too many clients are following messages at this replica");
         let (tap, copies) = self.plane.taps().open().ok_or_else(full)?;
         self.plane.spawn(Arc::clone(&self.plane).tap_here(tap, request.into_inner()));
         Ok(Response::new(Box::pin(ReceiverStream::new(copies).map(Ok))))
@@ -149,10 +149,10 @@ async fn hear(
         };
         let heard = match ready {
             Some(ready) => keeper.receive(ready, &outlet),
-            None => Err(Status::cancelled("the replica ended it")),
+            None => Err(Status::cancelled("the replica closed the stream")),
         };
         if let Err(status) = heard {
-            tracing::debug!(reason = status.message(), "a replica's stream ends");
+            tracing::debug!(reason = status.message(), "a replica's stream ended");
             ended.cancel();
             return;
         }
@@ -184,5 +184,5 @@ impl Replies {
 }
 
 fn not_leading() -> Status {
-    Status::failed_precondition("this replica does not lead")
+    Status::failed_precondition("this replica is not the leader")
 }

@@ -92,7 +92,7 @@ pub(crate) struct GroupSurvey {
     pub(crate) committed: u64,
     /// Every replica of the cluster, whether or not it is a member of this group yet.
     pub(crate) replicas: Vec<Respondent>,
-    /// The voters according to the most complete copy. They can include replicas that the cluster has removed.
+    /// The voters according to the most complete copy. They can include removed replicas.
     voter_sets: Vec<Vec<u64>>,
 }
 
@@ -103,7 +103,8 @@ impl GroupSurvey {
         group.voter_sets = copy.map(|progress| progress.voter_sets.clone()).unwrap_or_default();
         let reports = group.replicas.iter().filter_map(|replica| replica.report.progress());
         let named = reports.filter_map(|progress| Some((progress.term, progress.leader?))).max();
-        // Followers keep receiving heartbeats from a leader that has lost its quorum, so the leader's report decides.
+        // Followers keep receiving heartbeats from a leader that has lost its quorum, so the leader's own
+        // report decides.
         group.leader = named.map(|(_, leader)| leader).filter(|leader| {
             let own = group.replica(*leader).map(|replica| replica.report.progress());
             own.is_some_and(|own| own.is_none_or(|progress| progress.leader == Some(*leader)))
@@ -141,7 +142,8 @@ impl GroupSurvey {
         self.voter_sets.iter().any(|voters| voters.contains(&node))
     }
 
-    /// Returns whether the replicas that satisfy `counts` are a majority of every voter set, with `spare` left over.
+    /// Returns whether the replicas that satisfy `counts` are a majority of every voter set, with `spare`
+    /// left over.
     fn has_majority(&self, spare: usize, counts: impl Fn(&Respondent) -> bool) -> bool {
         let is_majority = |voters: &Vec<u64>| {
             let counted = voters.iter().filter(|node| self.replica(**node).is_some_and(&counts)).count();
@@ -179,7 +181,7 @@ impl GroupSurvey {
         Some(format!("{kind} has no quorum ({}); {remedy}", causes.join(", ")))
     }
 
-    /// Returns why the group may not survive the stop of one replica.
+    /// Returns why the group may not survive if one replica stops.
     pub(crate) fn risk_of_stopping(&self) -> Option<String> {
         let kind = self.kind;
         if self.leader.is_none() {

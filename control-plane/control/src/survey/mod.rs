@@ -1,8 +1,8 @@
 //! Queries every replica for its position in both Raft groups.
 //!
-//! A single replica cannot tell how its groups are doing: only the leader knows the progress of the followers, and a
-//! follower cannot see that its leader has lost the quorum. Status, metrics, readiness and the checks before
-//! membership changes therefore all use a [`Survey`].
+//! A single replica cannot determine the health of its groups: only the leader knows the progress of the
+//! followers, and a follower cannot see that its leader has lost the quorum. Status, metrics, readiness and
+//! the checks before membership changes therefore all use a [`ClusterSurvey`].
 
 mod group;
 

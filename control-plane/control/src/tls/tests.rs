@@ -71,7 +71,7 @@ fn client(
     builder.with_client_cert_resolver(Arc::new(Always(Arc::new(certified))))
 }
 
-/// Whom the server sees after the handshake.
+/// Returns the client certificate that the server sees after the handshake.
 fn handshake(server: &Identity, client: ClientConfig) -> Result<Option<PeerCertificate>, rustls::Error> {
     let config = Arc::new(self::server(server, Vec::new()).expect("a configuration"));
     let mut server = ServerConnection::new(config)?;
@@ -104,7 +104,7 @@ fn handshake(server: &Identity, client: ClientConfig) -> Result<Option<PeerCerti
 const DAY_MS: u64 = 86_400_000;
 
 #[test]
-fn expired_certificates_pass_the_handshake_and_strangers_do_not() -> Result<(), Box<dyn std::error::Error>> {
+fn the_handshake_accepts_expired_but_not_foreign_certificates() -> Result<(), Box<dyn std::error::Error>> {
     let now = now();
     let past = now.minus(30 * DAY_MS);
     let authority = authority(past)?;
@@ -120,10 +120,10 @@ fn expired_certificates_pass_the_handshake_and_strangers_do_not() -> Result<(), 
         let peer = connect(Some(&valid))?.expect("a certificate");
         assert_eq!((peer.role, peer.name.as_str()), (Some(role), "somebody"));
         assert!(peer.not_after > now);
-        let peer = connect(Some(&expired))?.expect("an expired certificate, to be told so");
+        let peer = connect(Some(&expired))?.expect("an expired certificate is accepted");
         assert!(peer.not_after < now);
         assert!(connect(Some(&early)).is_err(), "not valid yet");
-        assert!(connect(Some(&stranger)).is_err(), "another cluster's");
+        assert!(connect(Some(&stranger)).is_err(), "issued by another cluster");
     }
     Ok(())
 }
