@@ -28,7 +28,7 @@ impl Api {
         let name: NodeName = parse("name", &request.name)?;
         let operations = &self.operations;
         if !operations.plane.group.leadership().borrow().is_leader {
-            return Err(Error::Unavailable("another replica leads the cluster".to_owned()));
+            return Err(Error::Unavailable("this replica is not the leader".to_owned()));
         }
         let joining = Caller::Joining { kind: NodeKind::Replica, name: name.clone() };
         let permit = Permit::node(&joining);
@@ -37,7 +37,7 @@ impl Api {
             nodes.into_iter().find(|node| node.kind == NodeKind::Replica && node.name == name)
         };
         if let Some(before) = before {
-            tracing::info!(node = before.id.0, name = %name, "a replica is back without its data: it joins anew");
+            tracing::info!(node = before.id.0, name = %name, "a replica lost its data and is rejoining");
             operations.change(permit, Operation::RemoveNode { node: before.id }).await?;
         }
         let (token, _) = operations.token_for_one(NodeKind::Replica).await?;

@@ -14,7 +14,7 @@ use crate::operations::{Replay, Unfinished};
 /// The maximum number of audit entries in one response.
 const AUDIT_PAGE: u32 = 1_000;
 
-/// The `Backups` service. Without a secret, it can only replay.
+/// The `Backups` service. Without the replicas' secret, only `Replay` is available.
 pub(crate) struct Backups {
     api: Api,
     secret: Option<Secret>,

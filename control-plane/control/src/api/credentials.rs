@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fences_are_passed_on_as_the_leader_tells_of_them() {
+    fn fence_updates_from_the_leader_are_forwarded_unchanged() {
         let node = |state: i32| v1::FenceNode {
             node: 1,
             name: "broker-1".to_owned(),

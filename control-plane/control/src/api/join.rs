@@ -1,7 +1,7 @@
 //! `Node.Join`: exchanges a join token for a node certificate.
 //!
 //! A node whose response is lost must be able to repeat its request, although the token is used up by then.
-//! So it first asks for an *offer*: its certificate, sealed with a key that depends on the whole request. Any
+//! So it first requests an *offer*: its certificate, sealed with a key that depends on the whole request. Any
 //! replica can open the offer, and recognizes a repeated request by the node that already has this
 //! certificate.
 
@@ -66,7 +66,7 @@ impl Api {
         }
         let root = operations.cluster_authority(&reader)?.root().to_vec();
         if root != application.token.authority_der {
-            return Err(Error::invalid("token", "…", "it is another cluster's; use one of this cluster"));
+            return Err(Error::invalid("token", "…", "it is for another cluster; use one from this cluster"));
         }
         let certificates = if request.offer.is_empty() {
             self.issue_node_certificate(&reader, &application)?
@@ -78,7 +78,7 @@ impl Api {
             return self.offer(request, kind, certificates);
         }
         let node = self.add_node(&application, Fingerprint::of(&certificates[0])).await?;
-        // The token is used, so this must not look like a request that had no effect.
+        // The token has been consumed, so the error must not suggest that the request had no effect.
         let reader = operations.plane.read().await.map_err(|error| {
             Error::Consensus(revoq_consensus::Error::Unknown(format!("node {node} has joined, but: {error}")))
         })?;
@@ -106,10 +106,10 @@ impl Api {
         Ok(chain.into_iter().map(Into::into).collect())
     }
 
-    /// Commits the join, unless an earlier attempt with the same certificate has.
+    /// Commits the join, unless an earlier attempt with the same certificate already did.
     async fn add_node(&self, application: &Application, fingerprint: Fingerprint) -> Result<NodeId, Error> {
         let (permit, operation) = (Permit::node(&application.caller), application.operation(fingerprint));
-        // Rehearsed first, so that requests with a spent token cannot fill the audit log.
+        // A dry run comes first, so that requests with a spent token cannot fill the audit log.
         let reader = self.operations.plane.read().await?;
         let rehearsed = self.operations.rehearse(&reader, permit, operation.clone())?.result;
         drop(reader);
@@ -119,7 +119,7 @@ impl Api {
         };
         match outcome {
             Ok(outcome) => {
-                outcome.node.ok_or_else(|| Error::corrupt("the outcome of a join", "it has no node"))
+                outcome.node.ok_or_else(|| Error::corrupt("the outcome of a join", "the node id is missing"))
             }
             Err(Error::Refused(refusal)) => {
                 let row = query::node_by_fingerprint(&self.operations.plane.read().await?, &fingerprint)?;
@@ -181,7 +181,7 @@ fn address(kind: NodeKind, address: &str) -> Result<Option<String>, Error> {
         return Ok(None);
     }
     check_address(address).map_err(|_| {
-        Error::invalid("address", address, "the host:port at which other replicas reach this one")
+        Error::invalid("address", address, "expected the host:port at which other replicas reach this one")
     })?;
     Ok(Some(address.to_owned()))
 }

@@ -62,7 +62,7 @@ impl Api {
         request: v1::FirstUseRequest,
     ) -> Result<v1::LookUpResponse, Error> {
         let newcomer = Newcomer::from_chain(request.chain.into_iter().map(Into::into)).ok_or_else(|| {
-            Error::invalid("chain", "", "give what the client showed, its certificate first")
+            Error::invalid("chain", "", "send the chain that the client presented, leaf first")
         })?;
         let fingerprint = Fingerprint::of(&newcomer.leaf).0.to_vec().into();
         let refused = self.operations.register_newcomer(caller, newcomer).await?;
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn made_up_salts_stay_and_differ() -> Result<(), Error> {
+    fn fake_salts_are_stable_and_differ_by_user_tenant_and_key() -> Result<(), Error> {
         let (one, other) = (KeyEncryptionKey::generate()?, KeyEncryptionKey::generate()?);
         let of = |key: &KeyEncryptionKey, tenant: &str, username: &str| -> Result<v1::Verifier, Error> {
             Ok(made_up(key, &tenant.parse()?, &username.parse()?))

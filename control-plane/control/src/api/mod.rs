@@ -58,7 +58,7 @@ impl Api {
     }
 
     /// Returns the API for one request, which is executed once even if it is retried. See
-    /// [`Operations::once`].
+    /// [`Operations::with_idempotency_key`].
     pub(crate) fn once(&self, caller: &Caller, key: &str, request: &[u8]) -> Api {
         Api { operations: self.operations.once(caller, key, request), ..self.clone() }
     }
@@ -106,7 +106,7 @@ impl Api {
     }
 }
 
-/// The caller and its request, in which an empty tenant field is set to the scope of the call.
+/// Splits a request into its caller and its message. An empty tenant field defaults to the scope of the call.
 fn call<T: TenantField>(request: Request<T>) -> (Caller, T) {
     let (caller, mut message) = (caller(&request), request.into_inner());
     if let (Some(scope), Some(field)) = (caller.scope(), message.tenant_mut())
@@ -125,7 +125,7 @@ fn changed(revision: Revision) -> v1::ChangeResponse {
     v1::ChangeResponse { revision: revision.0, ..Default::default() }
 }
 
-/// Certificates in DER.
+/// Converts a chain of DER certificates to its wire format.
 fn chain(certificates: Vec<Vec<u8>>) -> Vec<Bytes> {
     certificates.into_iter().map(Into::into).collect()
 }
@@ -140,7 +140,7 @@ fn part(page_size: u32, page_token: &str) -> Result<Part, Error> {
     Ok(Part { rows: page_size, token })
 }
 
-/// Empty after the last page.
+/// Encodes the token of the next page. Empty on the last page.
 fn next_page_token(next: Option<PageToken>) -> String {
     next.map(|token| token.to_string()).unwrap_or_default()
 }

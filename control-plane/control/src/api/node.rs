@@ -27,7 +27,7 @@ impl Node for Api {
         request: Request<Streaming<v1::BrokerMessage>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (Caller::Broker { node, .. }, messages) = (caller(&request), request.into_inner()) else {
-            return Err(Status::permission_denied("Node.Watch is for broker nodes"));
+            return Err(Status::permission_denied("only broker nodes may call Node.Watch"));
         };
         Ok(Response::new(Box::pin(self.operations.plane.clone().watch(node, messages))))
     }
@@ -93,7 +93,7 @@ impl Node for Api {
 impl Api {
     async fn leave_cluster(&self, caller: &Caller) -> Result<v1::LeaveResponse, Error> {
         let Caller::Broker { node, .. } = caller else {
-            return Err(Error::Precondition("only broker nodes leave by themselves".to_owned()));
+            return Err(Error::Precondition("only broker nodes may remove themselves".to_owned()));
         };
         let operation = Operation::RemoveNode { node: *node };
         let outcome = self.operations.change(Permit::node(caller), operation).await?;
@@ -104,7 +104,7 @@ impl Api {
     /// certificate identifies that node, never a name or an address.
     async fn remove_exited(&self, caller: &Caller, proof: &v1::ExitProof) -> Result<Option<u64>, Error> {
         let Caller::Broker { node: successor, .. } = caller else {
-            return Err(Error::Precondition("only broker nodes report exits".to_owned()));
+            return Err(Error::Precondition("only broker nodes may report exits".to_owned()));
         };
         let is_signed =
             x509_parser::parse_x509_certificate(&proof.certificate).is_ok_and(|(_, certificate)| {
@@ -141,7 +141,7 @@ impl Api {
         request: &v1::IssueServerCertificateRequest,
     ) -> Result<v1::IssueServerCertificateResponse, Error> {
         let Caller::Broker { name, .. } = caller else {
-            return Err(Error::Precondition("server certificates are for broker nodes".to_owned()));
+            return Err(Error::Precondition("only broker nodes may request server certificates".to_owned()));
         };
         let public_key = Csr::parse(&request.csr)?.public_key;
         let names = server_names(&request.names)?;
@@ -165,7 +165,7 @@ fn server_names(names: &[String]) -> Result<Vec<San>, Error> {
     for name in names {
         let lower = name.to_ascii_lowercase();
         if lower == SERVER_NAME || lower == format!("*.{domain}") {
-            return Err(Error::invalid(FIELD, name, "this name is for replicas alone"));
+            return Err(Error::invalid(FIELD, name, "this name is reserved for replicas"));
         }
         let host = San::host(FIELD, name)?;
         if !hosts.contains(&host) {
@@ -183,8 +183,8 @@ mod tests {
     fn server_names_are_checked() {
         let names =
             |list: &[&str]| server_names(&list.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>());
-        let good = names(&["localhost", "127.0.0.1", "*.example", "localhost"]).expect("good names");
-        assert_eq!(good.len(), 3, "each once");
+        let good = names(&["localhost", "127.0.0.1", "*.example", "localhost"]).expect("valid names");
+        assert_eq!(good.len(), 3, "duplicates are removed");
         for bad in [
             &[][..],
             &["control-plane.revoq"],

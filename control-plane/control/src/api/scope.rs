@@ -1,7 +1,7 @@
 //! The tenant field of each request. A scoped call may leave it empty.
 //!
-//! Handlers unpack requests with [`call`](super::call), so a request type that is missing here does not
-//! compile.
+//! Handlers unpack requests with [`unpack_request`](super::unpack_request), so a handler does not compile
+//! until its request type is listed here.
 
 use revoq_proto::v1;
 use revoq_proto::v1::selector::Selector;

@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_are_passed_on_as_broker_nodes_tell_of_them() {
+    fn sessions_and_refusals_from_broker_nodes_are_forwarded_unchanged() {
         let text = |number: u8| format!("no name: {number}");
         let session = v1::Session {
             node: 1,
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_have_room_in_a_message() {
+    fn responses_are_truncated_to_fit_a_grpc_message() {
         let session = v1::Session { client_id: "c".repeat(65_535), ..Default::default() };
         let fit = fitting(std::iter::repeat_n(session, 100));
         assert_eq!(fit.len(), 47);

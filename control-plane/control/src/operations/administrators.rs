@@ -119,7 +119,7 @@ impl Operations {
         Ok(CreatedAccess { revision, token, not_after })
     }
 
-    /// Uses the command that every release knows, unless the name is taken in another tenant.
+    /// Uses the command that every release supports, unless the name is taken in another tenant.
     async fn add_administrator(
         &self,
         permit: Permit<'_>,
@@ -158,7 +158,7 @@ impl Operations {
         };
         if !query::administrators(&reader)?.iter().any(can_administer) {
             return Err(Error::Precondition(format!(
-                "administrator `{name}` is the last one with a valid certificate and the role administrator; \
+                "administrator `{name}` is the last one with a valid certificate and the administrator role; \
                  issue another first"
             )));
         }
@@ -181,7 +181,7 @@ fn choose(
         (Some(exact), ..) => Ok(namesakes.swap_remove(exact)),
         (None, None, 1) => Ok(namesakes.swap_remove(0)),
         (None, None, 2..) => {
-            Err(Error::invalid("name", name, "several tenants use this name; name the tenant too"))
+            Err(Error::invalid("name", name, "several tenants use this name; specify the tenant"))
         }
         _ => Err(Error::NotFound { what: "administrator", value: name.to_string() }),
     }
@@ -199,7 +199,7 @@ pub(crate) fn access_fingerprint(key: &KeyEncryptionKey, token: &str) -> Fingerp
     Fingerprint(key.keyed_hash(b"revoq: access", token.as_bytes()))
 }
 
-/// Returns the reach needed to manage the administrators of a tenant, or of the cluster.
+/// Returns the scope of access needed to manage the administrators of a tenant, or of the cluster.
 fn reach(tenant: Option<&TenantName>) -> Reach<'_> {
     tenant.map_or(Reach::Cluster, Reach::Tenant)
 }

@@ -97,7 +97,7 @@ impl Operations {
     }
 }
 
-/// The entry as a call with this scope may see it, if at all.
+/// Returns the entry redacted for `scope`, or `None` if it does not concern that tenant.
 fn visible(mut entry: AuditEntry, scope: Option<&TenantName>) -> Option<AuditEntry> {
     if scope.is_some() {
         if audit::tenant(&entry).as_ref() != scope {
@@ -118,7 +118,7 @@ pub(super) fn is_revision_of(
     Ok(!entries.is_empty() && entries.iter().all(|entry| audit::tenant(entry).as_ref() == Some(tenant)))
 }
 
-/// The first entries of the command at `revision`, by binary search: revisions grow with entry numbers.
+/// Finds the first entries of the command at `revision` by binary search: revisions grow with entry numbers.
 fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>, ReadError> {
     let (mut low, mut high) = (0, query::audit_head(reader)?.map_or(0, |head| head.number));
     while low < high {
@@ -134,7 +134,7 @@ fn entries_at(reader: &dyn Reader, revision: Revision) -> Result<Vec<AuditEntry>
     Ok(entries)
 }
 
-/// Returns the newest entries below `before` that `wanted` accepts, and the number at which the scan stopped.
+/// Returns the newest entries below `before` that `filter` accepts, and the number at which the scan stopped.
 fn latest(
     reader: &dyn Reader,
     mut before: u64,

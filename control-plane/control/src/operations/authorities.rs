@@ -16,8 +16,8 @@ use crate::signer::{AuthorityProfile, SUBJECT_CHARACTERS_MAX, Signer, not_before
 const AUTHORITY_TTL_MS: u64 = 10 * YEAR_MS;
 /// The name of the authority that is created automatically for a tenant that has none.
 const FIRST_AUTHORITY: &str = "devices";
-const INDEXING: &str = "more certificates are being indexed in the background, so the count may be too low; suspending or revoking \
-                        the authority already reaches all of them";
+const INDEXING: &str = "more certificates are being indexed in the background, so the count may be too low; \
+                        suspending or revoking the authority already applies to all of them";
 
 /// A request to create an authority.
 pub(crate) struct NewAuthority {
@@ -103,8 +103,8 @@ impl Operations {
         let authority = Authority { first_use, ..authority };
         let parsed = device::parse(&authority.der)?;
         if !parsed.is_ca {
-            let remedy = "its basic constraints must say CA:TRUE; \
-                          a device's certificate is registered with `revoqctl certificate register`";
+            let remedy = "its basic constraints must include CA:TRUE; \
+                          to register a device certificate, use `revoqctl certificate register`";
             return Err(Error::invalid("certificate", parsed.subject_text, remedy));
         }
         if parsed.not_after < self.now() {
@@ -115,7 +115,7 @@ impl Operations {
             .is_some_and(|ca| !ca.may_sign_certificates && !ca.is_self_issued())
         {
             let remedy =
-                "its key usage lacks keyCertSign, so it may not sign certificates; have it issued again";
+                "its key usage lacks keyCertSign, so it may not sign certificates; have it reissued";
             return Err(Error::invalid("certificate", parsed.subject_text, remedy));
         }
         self.check_overlap(permit, &authority).await?;
@@ -126,14 +126,14 @@ impl Operations {
             warnings::of_key_usage(&(&added.authority).into()).into_iter().collect();
         if let Some(earlier) = plan::revoked_predecessor(&self.read(permit).await?, &added.authority)? {
             warnings.push(format!(
-                "authority {earlier} had this name and key, and was revoked and deleted: the certificates below it are accepted \
-                 again. If you did not intend that, suspend this authority"
+                "authority {earlier} had this name and key, and was revoked and deleted: the certificates \
+                 below it are accepted again. If you did not intend that, suspend this authority"
             ));
         }
         if !linked.is_complete {
             warnings.push(INDEXING.to_owned());
         }
-        // The leader may have linked some of them.
+        // Count again, because the leader may have linked some certificates in the background.
         let Authority { tenant, name, .. } = &added.authority;
         let count = query::authority_count(&self.read(permit).await?, tenant, name)?;
         Ok(AddedAuthority { linked: count, revision: added.revision.max(linked.revision), warnings, ..added })
@@ -216,7 +216,7 @@ fn one_certificate(bytes: &[u8]) -> Result<Vec<u8>, Error> {
     let mut given = certificates(bytes)?;
     if given.len() > 1 {
         let found = format!("{} certificates", given.len());
-        return Err(Error::invalid("certificate", found, "give that of the authority alone"));
+        return Err(Error::invalid("certificate", found, "give only the authority's own certificate"));
     }
     Ok(given.remove(0))
 }

@@ -33,11 +33,11 @@ pub(crate) struct Replay {
 
 /// The result of a replay request.
 pub(crate) struct Replayed {
-    /// The last entry that has been replayed.
+    /// The number of the last entry that has been replayed.
     pub(crate) until: u64,
     /// The items that this request left unfinished.
     pub(crate) unfinished: Vec<Unfinished>,
-    /// Covers this and all earlier requests.
+    /// The totals of this and all earlier requests.
     pub(crate) progress: ReplayProgress,
 }
 
@@ -64,7 +64,7 @@ impl Operations {
         Ok(take(contents, self.key_encryption_key.clone(), secret.clone(), self.now()))
     }
 
-    /// Repeats entries of a lost cluster's audit log.
+    /// Replays entries of a lost cluster's audit log.
     pub(crate) async fn replay(
         &self,
         caller: &Caller,
@@ -97,8 +97,9 @@ impl Operations {
             }
             verifier.check(&entry).map_err(|fault| {
                 Error::Precondition(format!(
-                    "the log does not go on after entry {}: {fault}. Replay the entries that follow it, restore a later backup, or \
-                     accept missing entries with --skip-missing. If you finish now, no later revocation is in force",
+                    "the audit log does not continue after entry {}: {fault}. Replay the entries that follow \
+                     it, restore a later backup, or accept missing entries with --skip-missing. If you \
+                     finish now, no later revocation is in force",
                     until.number
                 ))
             })?;
@@ -131,10 +132,10 @@ impl Operations {
             done = self.repeat(permit, operation).await;
         }
         let reason = match done {
-            Ok(()) if redo.is_lost => "the log does not hold it: do it again".to_owned(),
+            Ok(()) if redo.is_lost => "the audit log lacks its data: repeat it manually".to_owned(),
             Ok(()) => return Ok(left),
             Err(Error::Refused(Refusal::NotFound { what, .. })) if what == "authority" => {
-                "the authority is not in the backup: if you trust or create it again, repeat this".to_owned()
+                "the authority is not in the backup: if you add it again, repeat this change".to_owned()
             }
             Err(error) if is_so_already(&error) => return Ok(left),
             Err(error @ (Error::Refused(_) | Error::Precondition(_) | Error::Invalid { .. })) => {
@@ -179,7 +180,7 @@ impl Unfinished {
             number: first,
             action: "missing".to_owned(),
             subject: format!("entries {first} to {last}"),
-            reason: "nobody knows what they denied: look for their export".to_owned(),
+            reason: "their changes are unknown: look for an export that contains them".to_owned(),
         }
     }
 }

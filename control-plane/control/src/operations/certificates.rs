@@ -146,8 +146,8 @@ impl Operations {
             return Err(overlaps::forbidden("this certificate's issuer"));
         }
         let Placement { authority, registration, .. } = placed;
-        // Intermediates alone matter only to an authority that is trusted later. The first release does not
-        // store them.
+        // Without an authority, the intermediates matter only if one is trusted later. The first release does
+        // not store them.
         let is_stored = authority.is_some()
             || (!registration.companions.is_empty()
                 && self.plane.expect_known(Feature::LinkedCertificates).await.is_ok());
@@ -160,7 +160,7 @@ impl Operations {
         Ok((stored.unwrap_or(certificate), revision))
     }
 
-    /// See [`plan::place`].
+    /// Finds the authorities of `tenant` above a certificate, on a blocking thread.
     pub(super) async fn place(
         &self,
         permit: Permit<'_>,
@@ -215,7 +215,7 @@ impl Operations {
 /// Returns the single certificate that a selector matches, including its DER.
 pub(super) fn one(reader: &dyn Reader, selector: &Selector) -> Result<Certificate, Error> {
     let Selection::Credentials { credentials, .. } = query::select(reader, selector)? else {
-        return Err(Error::invalid("selector", selector, "name one certificate"));
+        return Err(Error::invalid("selector", selector, "select a single certificate"));
     };
     let certificates = credentials.iter().filter_map(|credential| match credential {
         Held::Certificate(certificate) => Some(certificate),
@@ -223,12 +223,12 @@ pub(super) fn one(reader: &dyn Reader, selector: &Selector) -> Result<Certificat
     });
     match certificates.collect::<Vec<_>>().as_slice() {
         [certificate] => query::certificate_by_id(reader, &certificate.id)?.ok_or_else(|| {
-            Error::corrupt("an index", format!("certificate {} is not there", certificate.id))
+            Error::corrupt("an index", format!("certificate {} is missing", certificate.id))
         }),
         [] => Err(Error::NotFound { what: "certificate of", value: selector.to_string() }),
         several => {
             let all = several.iter().map(|certificate| &***certificate);
-            let remedy = format!("it names {}: name one, by its id or fingerprint", serials::list(all));
+            let remedy = format!("it matches {}: select one by id or fingerprint", serials::list(all));
             Err(Error::invalid("selector", serials::text(selector), remedy))
         }
     }

@@ -25,10 +25,10 @@ impl ClientRequest {
         }
         match action {
             Action::Connect if !topic.is_empty() => {
-                Err(Error::invalid("topic", topic, "leave it out: who connects names no topic"))
+                Err(Error::invalid("topic", topic, "omit it: connect has no topic"))
             }
             Action::Connect if qos != 0 => {
-                Err(Error::invalid("qos", qos, "leave it out: who connects names none"))
+                Err(Error::invalid("qos", qos, "omit it: connect has no QoS"))
             }
             Action::Connect => Ok(ClientRequest::Connect),
             Action::Publish => Ok(ClientRequest::Publish { topic: parse(topic)?, qos: known, retain }),
@@ -41,12 +41,12 @@ impl ClientRequest {
 fn parse<T: FromStr<Err = Fault>>(topic: &str) -> Result<T, Error> {
     topic.parse::<T>().map_err(|fault| {
         let rule = match fault {
-            Fault::TopicEmpty | Fault::FilterEmpty => "give one, such as devices/pump-7/state",
+            Fault::TopicEmpty | Fault::FilterEmpty => "give a topic, such as devices/pump-7/state",
             Fault::StringTooLong => "at most 65535 bytes",
-            Fault::NullCharacter => "without a zero byte",
-            Fault::TopicWildcard => "messages have a topic without + and #; only subscriptions have those",
+            Fault::NullCharacter => "it must not contain a null character",
+            Fault::TopicWildcard => "a topic name must not contain + or #; only topic filters may",
             Fault::Share => "a shared subscription is $share/NAME/FILTER, as in $share/workers/a/#",
-            _ => "+ and # stand alone between slashes, and # only at the end, as in a/+/b/#",
+            _ => "+ and # must occupy a whole topic level, and # must be last, as in a/+/b/#",
         };
         Error::invalid("topic", topic, rule)
     })
@@ -58,9 +58,9 @@ mod tests {
     use Action::{Connect, Publish, Subscribe};
 
     #[test]
-    fn what_mqtt_allows_is_a_request() {
+    fn valid_topics_and_filters_are_accepted() {
         let of = |action, topic: &str| ClientRequest::new(action, topic, 0, false);
-        assert_eq!(of(Connect, "").expect("it has no topic"), ClientRequest::Connect);
+        assert_eq!(of(Connect, "").expect("connect needs no topic"), ClientRequest::Connect);
         for topic in ["a", "/", "a//b", "$SYS/x", "ä b"] {
             of(Publish, topic).expect(topic);
         }
@@ -70,25 +70,25 @@ mod tests {
     }
 
     #[test]
-    fn what_mqtt_forbids_is_told_with_field_value_and_remedy() {
+    fn errors_name_the_field_value_and_remedy() {
         let long = "x".repeat(65_536);
         for (action, topic, qos, retain, expected) in [
-            (Publish, "", 0, false, "topic `` is not valid: give one"),
-            (Publish, "a/#", 0, false, "topic `a/#` is not valid: messages have a topic without"),
-            (Publish, "a\0", 0, false, "without a zero byte"),
+            (Publish, "", 0, false, "topic `` is not valid: give a topic"),
+            (Publish, "a/#", 0, false, "topic `a/#` is not valid: a topic name must not contain"),
+            (Publish, "a\0", 0, false, "must not contain a null character"),
             (Publish, &long, 0, false, "at most 65535 bytes"),
             (Publish, "a", 3, false, "qos `3` is not valid: give 0, 1 or 2"),
             (Publish, "a", 256, false, "qos `256`"),
-            (Subscribe, "", 0, false, "topic `` is not valid: give one"),
-            (Subscribe, "a/#/b", 0, false, "topic `a/#/b` is not valid: + and # stand alone"),
-            (Subscribe, "a+", 0, false, "stand alone"),
+            (Subscribe, "", 0, false, "topic `` is not valid: give a topic"),
+            (Subscribe, "a/#/b", 0, false, "topic `a/#/b` is not valid: + and # must occupy"),
+            (Subscribe, "a+", 0, false, "a whole topic level"),
             (Subscribe, "$share/g", 0, false, "$share/NAME/FILTER"),
             (Subscribe, "$share//a", 0, false, "$share/NAME/FILTER"),
             (Subscribe, "$share/g/", 0, false, "$share/NAME/FILTER"),
             (Subscribe, "$share/+/a", 0, false, "$share/NAME/FILTER"),
             (Subscribe, "a", 0, true, "retain `true` is not valid: only messages"),
-            (Connect, "a", 0, false, "topic `a` is not valid: leave it out"),
-            (Connect, "", 1, false, "qos `1` is not valid: leave it out"),
+            (Connect, "a", 0, false, "topic `a` is not valid: omit it"),
+            (Connect, "", 1, false, "qos `1` is not valid: omit it"),
             (Connect, "", 0, true, "retain"),
         ] {
             let refused = ClientRequest::new(action, topic, qos, retain);

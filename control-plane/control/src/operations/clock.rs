@@ -16,8 +16,8 @@ impl Operations {
         let permit = self.access.permit(caller, Action::AcceptClock, Reach::Cluster)?;
         if !self.plane.is_only_voter() {
             return Err(Error::Precondition(
-                "this cluster has several replicas, and the majority of their clocks decides the time; correct the clocks \
-                 that `revoqctl cluster status` reports"
+                "this cluster has several replicas, and the majority of their clocks decides the time; \
+                 correct the clocks that `revoqctl cluster status` reports"
                     .to_owned(),
             ));
         }

@@ -92,7 +92,7 @@ impl Operations {
             return Err(Error::invalid(
                 "uses",
                 0,
-                "a token for replicas needs a number of uses, for example 1",
+                "a join token for replicas needs a limited number of uses, for example 1",
             ));
         }
         let mut secret = [0; 32];
@@ -122,7 +122,7 @@ impl Operations {
         let replica = row.filter(|row| row.kind == NodeKind::Replica);
         if replica.is_some() && replicas == 1 {
             return Err(Error::Precondition(format!(
-                "node {node} is the last replica and holds everything; let another join first"
+                "node {node} is the last replica and holds all data; add another replica first"
             )));
         }
         if let Some(row) = replica.as_ref().filter(|row| seats.iter().any(|seat| seat.name == row.name)) {

@@ -16,7 +16,7 @@ const IN_USE: &str = "it is in use";
 const UNIQUE_PER_TENANT: [&str; 5] =
     ["tenant", "administrator", "authority", "device", "certificate with serial number"];
 
-/// The refusal as a call limited to `scope` may see it.
+/// Redacts a refusal for a call that is limited to `scope`.
 pub(super) fn redact_refusal(
     reader: &dyn Reader,
     scope: &TenantName,
@@ -44,11 +44,11 @@ pub(super) fn redact_entry(entry: &mut AuditEntry) {
     }
 }
 
-/// The error for a token that equals a username, or the reverse. The other may be of any tenant, so only
-/// cluster-wide callers are given the `reason`.
+/// Returns the error for a token that equals a username, or the reverse. The existing credential may belong
+/// to any tenant, so only cluster-wide callers are given the `reason`.
 pub(super) fn secret_in_use(permit: Permit<'_>, field: &'static str, reason: &str) -> Error {
     let reason = if permit.caller().bound_to().is_some() { IN_USE } else { reason };
-    Error::invalid(field, "…", format!("{reason}; give another"))
+    Error::invalid(field, "…", format!("{reason}; choose another"))
 }
 
 /// Whether the conflicting resource belongs to `scope`.

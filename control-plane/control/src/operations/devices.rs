@@ -50,7 +50,7 @@ impl Operations {
         Ok(PartOf::of(pages::fit(part.rows, read)?, reader.applied()))
     }
 
-    /// Returns up to `limit` devices whose names start with `beginning`.
+    /// Returns up to `limit` devices whose names start with `prefix`.
     pub(crate) async fn find_devices(
         &self,
         caller: &Caller,

@@ -96,7 +96,7 @@ impl States {
         failed.map(|()| found)
     }
 
-    /// Adds the sessions that subscribe to a topic of the map, by either name.
+    /// Adds the sessions that subscribe to a topic of the map, under its client-side or its mapped name.
     fn add_mapped(
         &self,
         tenant: &TenantName,

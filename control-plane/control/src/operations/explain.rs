@@ -1,4 +1,4 @@
-//! Explaining the admission verdict on a credential. The verdict itself is that of a broker node.
+//! Explains why a credential is accepted or rejected, using the same code as broker nodes.
 
 use revoq_credentials::query::{self, Admissions};
 use revoq_credentials::x509::KEYS_TAKEN;
@@ -15,7 +15,7 @@ use crate::error::Error;
 
 /// Why a certificate would be accepted or rejected.
 pub(crate) struct Explained {
-    /// In the order of the verdict, up to the first that fails.
+    /// In evaluation order, up to the first check that fails.
     pub(crate) checks: Vec<Check>,
     pub(crate) revision: Revision,
 }
@@ -41,7 +41,7 @@ impl Operations {
         Ok(Explained { checks, revision: Revision(reader.applied()) })
     }
 
-    /// The verdict on each credential of a device, used alone.
+    /// Returns the verdict on each credential of a device, as if it were the only one presented.
     pub(crate) async fn device_verdicts(
         &self,
         caller: &Caller,
@@ -100,7 +100,7 @@ fn checks(reader: &dyn Reader, certificate: &Certificate, now: Millis) -> Result
     Ok(all)
 }
 
-/// The authorities above a certificate, nearest first, and the denial among them.
+/// Returns the checks of the authorities above a certificate, nearest first, up to the first denial.
 fn path(reader: &dyn Reader, view: &View, principal: &Principal) -> Result<Vec<Check>, ReadError> {
     let authority = |name| {
         let status = query::authority(reader, &principal.tenant, &name)?.map(|authority| authority.status);

@@ -114,7 +114,7 @@ impl Operations {
         }
         if needs_approval {
             let approve = format!("revoqctl certificate reactivate {id}");
-            info!(device = whose, approve, "a new certificate waits for approval");
+            info!(device = whose, approve, "a new certificate is awaiting approval");
         }
         Ok(None)
     }

@@ -29,8 +29,8 @@ const FILTER_BYTES_SHOWN: usize = 64 * 1024;
 /// A connected client is reported as slow if a message stays unacknowledged for longer than this.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// For entries with an administrator's command, until quotas are in force. Such an entry publishes at most
-/// one will.
+/// The limits in an entry with an administrator's command. They apply only until quotas are in force. Such an
+/// entry publishes at most one will.
 const NO_LIMITS: Limits = Limits {
     queue_messages: u64::MAX,
     queue_bytes: u64::MAX,
@@ -39,8 +39,9 @@ const NO_LIMITS: Limits = Limits {
     sessions: u64::MAX,
 };
 
-pub(super) const NOT_IN_THE_LOG: &str = "this cluster keeps sessions in the memory of broker nodes, which do not list them: the metric \
-    revoq_broker_sessions_away counts them, and a client discards its own by connecting with Clean Start";
+pub(super) const NOT_IN_THE_LOG: &str = "this cluster keeps sessions in the memory of broker nodes, which \
+    cannot list them: the metric revoq_broker_sessions_away counts them, and a client can discard its own \
+    session by connecting with Clean Start";
 
 /// The criteria of a search for persistent sessions.
 pub(crate) struct SoughtSessions {
@@ -151,7 +152,8 @@ impl Operations {
     ) -> Result<KeptSession, Error> {
         let permit = self.access.permit(caller, Action::PurgeSession, Reach::Tenant(&named.tenant))?;
         let session = self.kept_session(permit, &named).await?;
-        let missing = || Error::NotFound { what: "kept session of client", value: named.client_id.clone() };
+        let missing =
+            || Error::NotFound { what: "persistent session of client", value: named.client_id.clone() };
         let session = session.ok_or_else(missing)?;
         if let Some((_, node)) = &session.node
             && !disconnects
@@ -207,7 +209,7 @@ impl Operations {
         self.audit(permit, "session.purge", subject, detail).await
     }
 
-    /// Reads both logs for an authorized caller. `without` is the error text for a cluster that has no
+    /// Reads both logs for an authorized caller. `no_log_error` is the error text for a cluster that has no
     /// message log.
     pub(super) async fn read_messages(&self, permit: Permit<'_>, without: &str) -> Result<States, Error> {
         let credentials = self.read(permit).await?;
@@ -235,7 +237,7 @@ impl Operations {
 
 fn in_use(named: &NamedSession, node: &str) -> Error {
     Error::Precondition(format!(
-        "client {} is connected to {node} and uses the session: with --disconnect it is cut",
+        "client {} is connected to {node} and is using the session: add --disconnect to disconnect it",
         crate::error::shortened(&named.client_id)
     ))
 }
@@ -369,12 +371,12 @@ fn suspended(state: &dyn Reader, fingerprint: &Fingerprint) -> Result<Option<Str
 fn why(keeps_out: Option<(String, State)>, is_away: bool, waited: Duration) -> String {
     match keeps_out {
         Some((what, State::Suspended)) => {
-            format!("{what} is suspended: the client is not let in until you reactivate it")
+            format!("{what} is suspended: the client cannot connect until you reactivate it")
         }
-        Some((what, state)) => format!("{what} is {state}: the client is not let in any more"),
-        None if is_away => "the client is away".to_owned(),
-        None if waited > SLOW => "the client is connected, and slow to acknowledge messages".to_owned(),
-        None => "the client is connected, and they are on their way to it".to_owned(),
+        Some((what, state)) => format!("{what} is {state}: the client can no longer connect"),
+        None if is_away => "the client is offline".to_owned(),
+        None if waited > SLOW => "the client is connected but slow to acknowledge messages".to_owned(),
+        None => "the client is connected and the messages are in flight".to_owned(),
     }
 }
 
@@ -383,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_found_again() {
+    fn a_cursor_round_trips_through_its_text_form() {
         for text in ["acme", "acme/", "acme/pump-7"] {
             assert_eq!(Place::from(text).to_string(), text);
         }
@@ -391,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn few_subscriptions_are_shown() {
+    fn listed_subscriptions_are_limited_by_count_and_size() {
         let of = |len: usize| Subscribed { filter: "x".repeat(len), qos: 1, is_mapped: false };
         for (all, shown) in [(vec![of(1); 101], 100), (vec![of(40_000); 3], 1), (vec![of(65_535)], 1)] {
             let mut subscriptions = all;
@@ -401,15 +403,15 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_messages_up_is_said_in_a_sentence() {
+    fn the_reason_for_a_backlog_is_explained() {
         let device = |state| Some(("device default/pump".to_owned(), state));
         let long = Duration::from_secs(60);
         for (keeps_out, is_away, waited, expected) in [
             (device(State::Suspended), true, long, "device default/pump is suspended: "),
-            (device(State::Revoked), true, long, "not let in any more"),
-            (None, true, long, "the client is away"),
+            (device(State::Revoked), true, long, "can no longer connect"),
+            (None, true, long, "the client is offline"),
             (None, false, long, "slow"),
-            (None, false, Duration::ZERO, "on their way"),
+            (None, false, Duration::ZERO, "in flight"),
         ] {
             let text = why(keeps_out, is_away, waited);
             assert!(text.contains(expected), "{text}");

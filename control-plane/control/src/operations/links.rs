@@ -1,8 +1,8 @@
-//! Keeping an operation on an external authority from missing certificates below it.
+//! Ensures that an operation on an external authority applies to every certificate below it.
 //!
 //! With [`Feature::DurableRevocation`], denying an authority needs no preparation. Until then an older broker
-//! node may know only a certificate's nearest authority, so the others deny it through links, and their
-//! number is limited.
+//! node may know only a certificate's nearest authority. The authorities above that one deny the certificate
+//! through explicit links, whose number is limited.
 
 use revoq_credentials::limits::LINKED_PER_AUTHORITY_MAX;
 use revoq_credentials::plan::{self, Link};
@@ -14,7 +14,7 @@ use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::upkeep::Linked;
 
-/// Pages of certificates that a request links itself. The leader continues in the background.
+/// The number of pages of certificates linked during a request. The leader links the rest in the background.
 const PAGES_PER_REQUEST: usize = 50;
 
 impl Operations {
@@ -68,15 +68,16 @@ impl Operations {
         // Certificates may have been registered since `needed_links` counted them.
         if plan::exceeds_listed_denials(&self.read(permit).await?, authority, 0)? {
             return Err(Error::Precondition(format!(
-                "the state of authority {}/{} changed, but more than {LINKED_PER_AUTHORITY_MAX} certificates are below it by now, \
-                 and older broker nodes may not apply it to all: upgrade every node",
+                "the state of authority {}/{} changed, but more than {LINKED_PER_AUTHORITY_MAX} certificates \
+                 are now below it, and older broker nodes may not apply the change to all of them: upgrade \
+                 every node",
                 authority.tenant, authority.name
             )));
         }
         Ok(linked)
     }
 
-    /// Links the certificates below an authority: all of them if older broker nodes depend on it.
+    /// Links the certificates below an authority: all of them if older broker nodes depend on the links.
     pub(super) async fn link(&self, permit: Permit<'_>, authority: &Authority) -> Result<Linked, Error> {
         let pages_max = if self.is_upgraded(permit).await? { PAGES_PER_REQUEST } else { usize::MAX };
         self.plane.link(&permit.caller().to_string(), authority, pages_max).await
@@ -137,7 +138,7 @@ impl Operations {
         Ok(self.plane.is_in_use(feature) || query::is_in_use(&self.read(permit).await?, feature)?)
     }
 
-    /// Puts the feature in use, or explains why the operation has to wait for that.
+    /// Enables [`Feature::DurableRevocation`], or explains why the operation must wait until it is enabled.
     async fn upgrade(&self, authority: &Authority, dry_run: bool) -> Result<(), Error> {
         let upgraded = if dry_run {
             self.plane.expect_known(Feature::DurableRevocation).await
@@ -146,8 +147,8 @@ impl Operations {
         };
         upgraded.map_err(|error| match error {
             Error::Precondition(text) => Error::Precondition(format!(
-                "{text}. Until then, this would miss certificates below authority {}/{}: act on the authorities that signed them \
-                 directly, or on their devices",
+                "{text}. Until then, this would miss certificates below authority {}/{}: apply it to the \
+                 authorities that signed them directly, or to their devices",
                 authority.tenant, authority.name
             )),
             other => other,

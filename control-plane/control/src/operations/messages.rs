@@ -33,7 +33,7 @@ impl Operations {
         let (subject, detail) = subject(&reader, &followed)?;
         let Some((tap, tapped)) = self.plane.taps().open() else {
             self.plane.counts().limit(Limit::Followers, 1);
-            let (name, remedy) = ("the number of those who follow messages", "end another one first");
+            let (name, remedy) = ("the number of message followers", "stop another follower first");
             return Err(Error::Limit { name, limit: FOLLOWERS_MAX as u64, remedy });
         };
         self.audit(permit, "message.follow", subject, detail).await?;
@@ -54,14 +54,14 @@ impl Operations {
         found_tenant(&reader, tenant)?;
         let topic = topic.as_str();
         if topic.starts_with(RESERVED) {
-            return Err(Error::invalid("topic", topic, "broker nodes alone publish below $SYS").into());
+            return Err(Error::invalid("topic", topic, "only broker nodes may publish under $SYS").into());
         }
         if payload.len() > PAYLOAD_BYTES_MAX {
             let remedy = format!("at most {PAYLOAD_BYTES_MAX} bytes");
             return Err(Error::invalid("payload", format!("of {} bytes", payload.len()), remedy).into());
         }
         if *qos > 1 {
-            return Err(Error::invalid("qos", qos, "0 or 1").into());
+            return Err(Error::invalid("qos", qos, "use 0 or 1").into());
         }
         self.audit(permit, "message.publish", format!("tenant {tenant}"), format!("to {topic}")).await?;
         self.plane.publish(message).await
@@ -72,8 +72,8 @@ fn check_allowed(reader: &dyn Reader) -> Result<(), Error> {
     match query::settings(reader)?.message_access {
         MessageAccess::Allow => Ok(()),
         MessageAccess::Refuse | MessageAccess::Withhold => Err(Error::Precondition(
-            "administrators have no access to messages in this cluster; `revoqctl setting set message_access allow` gives it \
-             to operators"
+            "administrators have no access to messages in this cluster; to grant operators access, run \
+             `revoqctl setting set message_access allow`"
                 .to_owned(),
         )),
     }
@@ -90,7 +90,7 @@ fn subject(reader: &dyn Reader, Followed { tenant, of }: &Followed) -> Result<(S
             Ok((device.to_string(), String::new()))
         }
         FollowedOf::Topics(filter) if filter.is_shared() => {
-            Err(Error::invalid("filter", filter.as_str(), "leave out $share and its name"))
+            Err(Error::invalid("filter", filter.as_str(), "remove the $share/NAME/ prefix"))
         }
         FollowedOf::Topics(filter) => Ok((format!("tenant {tenant}"), format!("of {}", filter.as_str()))),
     }

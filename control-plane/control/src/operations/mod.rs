@@ -120,7 +120,7 @@ impl Operations {
     }
 
     /// Proposes a change on behalf of the caller. The main change of an idempotent request uses
-    /// [`fulfil`](Operations::fulfil) instead.
+    /// [`change_idempotently`](Operations::change_idempotently) instead.
     pub(crate) async fn change(&self, permit: Permit<'_>, operation: Operation) -> Result<Outcome, Error> {
         Box::pin(self.propose(permit, operation, None)).await.map(|(_, outcome)| outcome)
     }
@@ -197,7 +197,7 @@ fn ttl(ms: u64, default: u64, most: u64) -> Result<u64, Error> {
         1_000.. if ms <= most => Ok(ms),
         _ => {
             let [asked, most] = [ms, most].map(|ms| format_duration(Duration::from_millis(ms)));
-            Err(Error::invalid("ttl", asked, format!("from 1s to {most}, or leave it out")))
+            Err(Error::invalid("ttl", asked, format!("use 1s to {most}, or omit it")))
         }
     }
 }
@@ -209,7 +209,7 @@ fn common_name(text: &str) -> Result<&str, Error> {
         return Err(Error::invalid(
             "common_name",
             text,
-            "at most 64 characters, none of them a control character",
+            "use at most 64 characters and no control characters",
         ));
     }
     Ok(text)
@@ -228,14 +228,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn validities_have_bounds() {
+    fn lifetimes_and_common_names_are_bounded() {
         assert_eq!(ttl(0, 7, 9_000).ok(), Some(7));
         assert_eq!(ttl(9_000, 7, 9_000).ok(), Some(9_000));
         for (wrong, shown) in
             [(1, "1ms"), (999, "999ms"), (60_000, "1m"), (u64::MAX, "18446744073709551615ms")]
         {
             let error = ttl(wrong, 7, 9_000).expect_err("out of bounds").to_string();
-            assert_eq!(error, format!("ttl `{shown}` is not valid: from 1s to 9s, or leave it out"));
+            assert_eq!(error, format!("ttl `{shown}` is not valid: use 1s to 9s, or omit it"));
         }
         common_name(&"x".repeat(64)).expect("fits");
         common_name(&"x".repeat(65)).expect_err("too long");

@@ -76,7 +76,8 @@ impl Operations {
         if !counted.missing.is_empty() {
             let silent = counted.missing.join(", ");
             return Err(Error::Precondition(format!(
-                "nothing changed: no answer from {silent}, which may have sessions; try again when it is back or fenced"
+                "nothing changed: no response from {silent}, which may have sessions; try again when it is \
+                 reachable or fenced"
             )));
         }
         let drained = query::drained(&self.read(permit).await?)?;
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_more_than_an_equal_share_gives_the_rest() {
+    fn sessions_above_an_equal_share_are_surplus() {
         for (sessions, share, surplus) in [
             (&[100, 100, 0][..], 67, &[33, 33, 0][..]),
             (&[300, 60, 0], 120, &[180, 0, 0]),

@@ -8,12 +8,12 @@ use super::warnings::some_of;
 use crate::access::{Permit, has_role};
 use crate::error::Error;
 
-/// Whether the caller may let tenants overlap.
+/// Whether the caller may create an overlap between tenants.
 pub(super) fn may_cross_tenants(permit: Permit<'_>) -> bool {
     permit.caller().bound_to().is_none() && has_role(permit.caller(), Role::Administrator)
 }
 
-/// The error for any other caller. It does not name the other tenant.
+/// Returns the error for a caller that may not create an overlap. It does not name the other tenant.
 pub(super) fn forbidden(what: &str) -> Error {
     Error::Forbidden(format!(
         "{what} is in use; only an administrator of the whole cluster can add it to this tenant"
@@ -32,16 +32,16 @@ pub(super) fn warnings(
     let describe = |Overlap { tenant, devices }: &Overlap| {
         let (at_least, count) = (if is_all { "" } else { "at least " }, devices.len());
         format!(
-            "tenant {tenant} has {at_least}{count} working certificate(s) below authority {path} (devices {}), and a denial never \
-             crosses tenants: suspend or revoke them in that tenant",
+            "tenant {tenant} has {at_least}{count} working certificate(s) below authority {path} \
+             (devices {}), and a denial never crosses tenants: suspend or revoke them in that tenant",
             some_of(devices.iter())
         )
     };
     let mut warnings: Vec<String> = match permit.caller().bound_to() {
         Some(_) if overlaps.is_empty() => Vec::new(),
         Some(_) => vec![format!(
-            "certificates below authority {path} are in use outside its tenant and keep working: have a cluster administrator \
-             repeat this command with --dry-run to list them"
+            "certificates below authority {path} are in use outside its tenant and keep working: have a \
+             cluster administrator repeat this command with --dry-run to list them"
         )],
         None => overlaps.iter().map(describe).collect(),
     };
@@ -49,8 +49,8 @@ pub(super) fn warnings(
         && !query::is_linked(reader, &authority.tenant)?
     {
         warnings.push(format!(
-            "this applies to every certificate below authority {path} in its tenant, but they are still being indexed: the count \
-             may be too low, and certificates in other tenants may be unreported"
+            "this applies to every certificate below authority {path} in its tenant, but they are still \
+             being indexed: the count may be too low, and certificates in other tenants may be unreported"
         ));
     }
     Ok(warnings)

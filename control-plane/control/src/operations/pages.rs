@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_bounded() -> Result<(), ReadError> {
+    fn pages_are_limited_by_rows_and_bytes() -> Result<(), ReadError> {
         assert_eq!([0, 1, 1_000, 1_001, u32::MAX].map(rows), [100, 1, 1_000, 1_000, 1_000]);
         let read = |rows: usize| Ok(Page { items: (0..rows).map(|_| Large).collect(), next: None });
         assert_eq!(fit(1_000, read)?.items.len(), 125, "as many as fit");

@@ -25,7 +25,7 @@ pub(crate) struct ListedPolicy {
     pub(crate) name: PolicyName,
     /// The statements. Empty if they do not fit in the response.
     pub(crate) text: String,
-    /// The first [`CLIENTS_LISTED`] attachments.
+    /// The first [`ATTACHMENTS_LISTED_MAX`] attachments.
     pub(crate) clients: Vec<Attachment>,
     /// The total number of attachments.
     pub(crate) clients_count: usize,
@@ -126,8 +126,8 @@ impl Operations {
         let check = async { Ok::<_, Error>(warnings::of_policies(&self.read(permit).await?, tenant)?) };
         // The change is committed, so a failed check must not fail the request.
         let warning = check.await.unwrap_or_else(|error| {
-            warn!(%error, "the policies were not checked after a change");
-            Some("the change is made, but it was not checked whether a policy allows `connect`".to_owned())
+            warn!(%error, "failed to check the policies after a change");
+            Some("the change was applied without checking that a policy allows `connect`".to_owned())
         });
         Ok(PolicyChange { revision, warnings: warning.into_iter().collect() })
     }

@@ -1,4 +1,5 @@
-//! Suspends the certificates that a denial may apply to but cannot select; see [`plan::precautions`].
+//! Precautionary suspension of restored certificates that a denial may apply to but cannot select, because
+//! their issuer is unknown; see [`plan::precautions`].
 
 use futures_util::future::try_join_all;
 use revoq_credentials::{Certificate, Operation, Refusal, Selector, Transition, plan};

@@ -15,7 +15,7 @@ use crate::error::Error;
 const LIMIT_DEFAULT: usize = 20;
 const LIMIT_MAX: usize = 1000;
 
-/// See [`Operations::list_queues`].
+/// The largest queues, and the tenants that have the most queued bytes.
 #[derive(Default)]
 pub(crate) struct Queues {
     /// Each queue with its tenant, largest first.

@@ -16,7 +16,7 @@ const REMOVAL_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Operations {
-    /// Removes the replicas that are not named, and accepts named ones that have the replicas' secret. When
+    /// Removes the replicas that are not listed, and lets listed ones join with the replicas' secret. When
     /// this returns, the removed replicas can be stopped and their data deleted.
     pub(crate) async fn resize(&self, caller: &Caller, replicas: Vec<Seat>) -> Result<Revision, Error> {
         let permit = self.access.permit(caller, Action::Resize, Reach::Cluster)?;
@@ -60,7 +60,8 @@ impl Operations {
             }
             if Instant::now() > end {
                 return Err(Error::Unavailable(
-                    "the cluster knows its new size, but replicas that are to go still vote: keep them running, and try again"
+                    "the new set of replicas is recorded, but the replicas being removed are still voters: \
+                     keep them running and try again"
                         .to_owned(),
                 ));
             }

@@ -10,7 +10,7 @@ use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 use crate::survey::{GroupSurvey, Report, Respondent, Survey};
 
-/// A quorum that exists responds within this time.
+/// How long to wait for a quorum before it is considered lost.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of a recovery of the message log.
@@ -28,8 +28,8 @@ impl Operations {
         self.access.permit(caller, Action::Restore, Reach::Cluster)?;
         if matches!(timeout(QUORUM_TIMEOUT, self.plane.read()).await, Ok(Ok(_))) {
             return Err(Error::Precondition(
-                "nothing changed: a majority of the replicas answers; remove those that are lost with `revoqctl cluster \
-                 remove`, and let others join"
+                "nothing changed: a majority of the replicas is reachable; remove the lost replicas with \
+                 `revoqctl cluster remove`, then add new ones"
                     .to_owned(),
             ));
         }
@@ -80,8 +80,8 @@ impl Operations {
         let address = rows.into_iter().find(|row| row.id.0 == survivor.node).and_then(|row| row.address);
         self.plane.peers.recover_messages(&address.unwrap_or_default(), term).await.map_err(|status| {
             Error::Precondition(format!(
-                "{} did not confirm the recovery: {}; check `revoqctl cluster status`, and repeat the command if the \
-                 message log has no leader",
+                "{} did not confirm the recovery: {}; check `revoqctl cluster status`, and repeat the \
+                 command if the message log has no leader",
                 survivor.name,
                 status.message()
             ))
@@ -106,7 +106,7 @@ fn plan(log: &GroupSurvey, others_are_lost: bool) -> Result<MessageRecovery, Str
         };
         return Err(format!("{name} {problem}"));
     }
-    let survivor = log.most_complete().ok_or("no replica responds; try again")?.clone();
+    let survivor = log.most_complete().ok_or("no replica responded; try again")?.clone();
     let removed = log.replicas.iter().filter(|replica| !replica.is_reachable()).cloned().collect();
     Ok(MessageRecovery { survivor, removed })
 }

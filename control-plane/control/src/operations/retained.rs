@@ -26,8 +26,9 @@ const TOPICS_OF_ENTRY: usize = 1_000;
 /// The maximum total size of the topics in a log entry. A single topic may exceed it.
 const BYTES_OF_ENTRY: usize = 256 * 1024;
 
-const NOT_IN_THE_LOG: &str = "this cluster keeps retained messages in the memory of broker nodes, which do not list them: \
-    subscribe to a topic at each node to read its message, and publish an empty one there to delete it";
+const NOT_IN_THE_LOG: &str = "this cluster keeps retained messages in the memory of broker nodes, which \
+    cannot list them: on each node, subscribe to a topic to read its retained message, or publish an empty \
+    retained message to delete it";
 
 /// A request for a page of retained messages.
 pub(crate) struct RetainedPage {
@@ -147,9 +148,9 @@ fn walk(
     mut each: impl FnMut(&Retained) -> Result<bool, Error>,
 ) -> Result<String, Error> {
     let RetainedPage { tenant, filter, after } = page;
-    let no_filter = |_| Error::invalid("filter", filter, "a topic filter, such as site/+/state or site/#");
+    let no_filter = |_| Error::invalid("filter", filter, "expected a topic filter, such as site/+/state");
     let parsed = filter.parse().map_err(no_filter)?;
-    let no_topic = |_| Error::invalid("after", after, "a topic, as the page before named it");
+    let no_topic = |_| Error::invalid("after", after, "expected the topic returned with the previous page");
     let next = Some(after).filter(|after| !after.is_empty()).map(|after| after.parse()).transpose();
     let mut next = next.map_err(no_topic)?;
     for _ in 0..READS {
@@ -167,7 +168,7 @@ fn walk(
     Ok(next.map(|topic| topic.to_string()).unwrap_or_default())
 }
 
-/// The messages that one call deletes, and their topics.
+/// Counts the messages that one call deletes, and returns their topics.
 fn count(reader: &dyn Reader, page: &RetainedPage) -> Result<(DeletedRetained, Vec<String>), Error> {
     let (mut deleted, mut topics, mut bytes) = (DeletedRetained::default(), Vec::new(), 0);
     let next = walk(reader, page, |retained| {
@@ -201,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_have_room_for_their_topics() {
+    fn topics_are_split_into_batches_that_fit_a_log_entry() {
         for (len, count, expected) in
             [(10, 0, vec![]), (10, 2_500, vec![1_000, 1_000, 500]), (60_000, 9, vec![4, 4, 1])]
         {

@@ -32,7 +32,7 @@ pub(crate) struct ClientStatement {
     pub(crate) filter: Option<String>,
 }
 
-/// Whether a client may do something.
+/// The result of evaluating a client's request against the policies.
 pub(crate) struct Tested {
     pub(crate) allowed: bool,
     /// The deciding statement; `None` if none matches.
@@ -46,7 +46,7 @@ pub(crate) struct Tested {
 pub(crate) struct Explained {
     /// In evaluation order.
     pub(crate) statements: Vec<ClientStatement>,
-    /// As in [`Tested`].
+    /// As in [`PolicyTestResult`].
     pub(crate) is_open: bool,
     pub(crate) revision: Revision,
 }

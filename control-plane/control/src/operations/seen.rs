@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_of_the_worst_is_named() {
+    fn the_first_most_restrictive_denial_is_reported() {
         use State::{Active, Revoked, Suspended};
         let above =
             |states: &[State]| states.iter().zip(0..).map(|(state, n)| (format!("{n}"), *state)).collect();

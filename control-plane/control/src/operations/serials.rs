@@ -30,7 +30,7 @@ const LISTED_MAX: usize = 5;
 #[derive(Clone)]
 pub(crate) struct Asked {
     pub(crate) selector: Selector,
-    /// The hexadecimal reading of a serial number whose digits are ambiguous.
+    /// The hexadecimal interpretation of a serial number whose digits could be decimal or hexadecimal.
     pub(crate) in_hexadecimal: Option<Serial>,
     /// The issuer's certificate as DER. Restricts a serial number to the certificates signed by its key.
     pub(crate) issuer_certificate: Option<Vec<u8>>,
@@ -39,7 +39,7 @@ pub(crate) struct Asked {
 /// A resolved selector.
 pub(super) struct Named {
     pub(super) selector: Selector,
-    /// The reading of an ambiguous serial number that matched.
+    /// The interpretation of an ambiguous serial number that matched.
     pub(super) serial: Option<Serial>,
 }
 
@@ -65,8 +65,8 @@ impl Operations {
         off_the_workers(move || search.find(&reader)).await
     }
 
-    /// The revocation of a serial number that no registered certificate has, if its issuer is an external
-    /// authority or directly below one. `None` for any other selector.
+    /// Builds the revocation of a serial number that no registered certificate has, if its issuer is an
+    /// external authority or directly below one. Returns `None` for any other selector.
     pub(super) async fn unseen_serial(
         &self,
         permit: Permit<'_>,
@@ -89,8 +89,8 @@ impl Operations {
         off_the_workers(move || search.unseen(&reader, reason)).await
     }
 
-    /// Like [`Operations::named`], for a change. A refusal here never reaches `apply`, so it is audited
-    /// explicitly.
+    /// Like [`Operations::resolve_selector`], for a change. A refusal here never reaches `apply`, so it is
+    /// audited explicitly, with the error's text as its detail.
     pub(super) async fn named_for(
         &self,
         permit: Permit<'_>,
@@ -111,7 +111,7 @@ impl Operations {
             detail: error.to_string(),
         };
         if let Err(error) = self.change(permit, refusal).await {
-            warn!(%error, "a refused change of state is not in the audit log");
+            warn!(%error, "failed to record a refused state change in the audit log");
         }
         named
     }
@@ -172,7 +172,7 @@ struct Search {
     scope: Option<TenantName>,
 }
 
-/// The certificates that match one reading of the serial number.
+/// The certificates that match one interpretation of the serial number.
 struct Found {
     serial: Serial,
     certificates: Vec<Certificate>,
@@ -215,7 +215,7 @@ impl Search {
             plan::serial_issuers(reader, self.scope.as_ref(), &self.issuer, self.signer.as_deref())?;
         let problem = match (issuers.pop(), &self.in_hexadecimal) {
             (None, _) => return Ok(None),
-            (Some(_), Some(other)) => format!("its digits can be read in two ways; say which, {} or {other}", self.serial),
+            (Some(_), Some(other)) => format!("its digits may be decimal or hexadecimal; specify {} or {other}", self.serial),
             (Some(_), None) if !issuers.is_empty() => {
                 "several authorities have that name; give the tenant, and the issuer's certificate instead of its name".to_owned()
             }

@@ -1,4 +1,4 @@
-//! Live sessions of all brokers.
+//! Live sessions of all broker nodes.
 
 use std::cmp::Reverse;
 
@@ -63,7 +63,7 @@ impl Operations {
         let permit = self.access.permit(caller, Action::DisconnectSessions, Reach::Visible)?;
         let selected = match &of {
             SessionsOf::Everybody => {
-                return Err(Error::invalid("selector", "", "name the sessions by a selector or a client_id"));
+                return Err(Error::invalid("selector", "", "give a selector or a client_id"));
             }
             SessionsOf::Selector(asked) => asked.selector.to_string(),
             SessionsOf::ClientId(client_id) => format!("client {client_id}"),
@@ -98,7 +98,7 @@ impl Operations {
         }
     }
 
-    /// The scope of the call. A mistyped tenant is an error, because an empty result would hide the mistake.
+    /// Returns the scope of the call. An unknown tenant is an error: an empty result would hide a typo.
     async fn existing_scope<'a>(&self, permit: Permit<'a>) -> Result<Option<&'a TenantName>, Error> {
         // A caller's own tenant was checked at authentication, so its queries keep working without a quorum.
         if let (Some(requested), None) = (permit.tenant(), permit.caller().bound_to()) {

@@ -10,7 +10,7 @@ use crate::access::{Action, Caller, Reach};
 use crate::error::Error;
 use crate::sessions::{FromBrokers, LiveSession, SessionFilter};
 
-/// Returns a filter for the sessions that the settings `now` accept and the settings `then` reject.
+/// Returns a filter for the sessions that the `current` settings accept and the `proposed` settings reject.
 fn cut_off(now: &Settings, then: &Settings) -> Option<SessionFilter> {
     let needs_certificate = |settings: &Settings| settings.client_certificate == ClientCertificate::Required;
     let needs_credential =
@@ -22,7 +22,8 @@ fn cut_off(now: &Settings, then: &Settings) -> Option<SessionFilter> {
     }
 }
 
-/// `apply` lists only the keys and values that every release knows. The caller is told all of them.
+/// Rewrites the error for an invalid setting to list all valid keys or values. The refusal from `apply` lists
+/// only those that every release supports.
 fn reworded(error: Error, key: &str, value: Option<&str>) -> Error {
     match (error, Settings::default().set(key, value)) {
         (Error::Refused(Refusal::Invalid { .. }), Err(mut invalid)) if quota::definition(key).is_none() => {
@@ -37,8 +38,8 @@ fn reworded(error: Error, key: &str, value: Option<&str>) -> Error {
     }
 }
 
-/// Returns the reach and the operation of a change. A call that is limited to a tenant changes that tenant's
-/// quota.
+/// Returns the required scope of access and the operation for a change. A call that is limited to a tenant
+/// changes that tenant's quota.
 fn change_of<'a>(
     caller: &'a Caller,
     key: &str,

@@ -30,12 +30,12 @@ impl Operations {
         let permit = self.access.permit(caller, Action::SignIn, Reach::Visible)?;
         let Caller::Administrator { name, fingerprint, .. } = caller else {
             return Err(Error::Precondition(format!(
-                "{caller} is no administrator; `revoqctl administrator issue` makes you one"
+                "{caller} is not an administrator; create one with `revoqctl administrator issue`"
             )));
         };
         let administrator = query::administrator_by_fingerprint(&self.read(permit).await?, fingerprint)?;
         let administrator = administrator.filter(|one| one.shows != Some(Shown::Token)).ok_or_else(|| {
-            Error::Precondition(format!("{name} shows a token; a browser is let in by who has a certificate"))
+            Error::Precondition(format!("{name} is an API token; console sign-in requires a certificate"))
         })?;
         let (secret, link) = self.new_secret()?;
         let not_after = self.now().plus(LINK_MS);

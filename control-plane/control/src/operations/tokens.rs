@@ -55,7 +55,7 @@ impl Operations {
         let outcome = self.fulfil(permit, Operation::AddToken { token: Box::new(new) }).await?;
         let reader = self.read(permit).await?;
         let token = query::token(&reader, &fingerprint)?
-            .ok_or_else(|| Error::Precondition("the token was deleted at the same moment".to_owned()))?;
+            .ok_or_else(|| Error::Precondition("the token was deleted by a concurrent request".to_owned()))?;
         drop(reader);
         if let Some(given) = &given {
             self.withdraw_if_username(permit, given, token.id()).await?;
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_tokens_are_tokens_and_differ() -> Result<(), Error> {
+    fn generated_tokens_differ_and_fingerprints_depend_on_the_key() -> Result<(), Error> {
         let (one, other) = (new_token()?, new_token()?);
         assert_eq!(one.as_str().len(), 32);
         assert_ne!(one, other);

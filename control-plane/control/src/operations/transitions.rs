@@ -38,12 +38,12 @@ pub(crate) struct Transitioned {
     /// For a dry run, the live sessions that would be cut and the persistent sessions that would be
     /// discarded.
     pub(crate) sessions: Vec<SessionCount>,
-    /// The reading of an ambiguous serial number that matched.
+    /// The interpretation of an ambiguous serial number that matched.
     pub(crate) serial: Option<Serial>,
     /// Consequences that the caller may not expect. Every front end shows them, also for a dry run.
     pub(crate) warnings: Vec<String>,
-    /// Set if the one thing selected was already in the requested state. The fence of `revision` covers that
-    /// change.
+    /// Set if the single selected resource was already in the requested state. The fence of `revision` covers
+    /// the earlier change.
     pub(crate) repeat: Option<Refusal>,
 }
 
@@ -78,7 +78,7 @@ impl Operations {
         Ok(Transitioned { serial, ..done })
     }
 
-    /// The command for a request, and the reading of an ambiguous serial number that it uses.
+    /// Builds the operation for a request. Also returns the interpretation of an ambiguous serial number.
     async fn operation(
         &self,
         permit: Permit<'_>,
@@ -151,8 +151,9 @@ impl Operations {
         let mut warnings = Vec::new();
         if let Operation::RevokeSerial { serial, .. } = &operation {
             warnings.push(format!(
-                "no registered certificate has {serial}, so check the number: it applies to that certificate when it is presented, \
-                 and to every certificate below it, but not to other certificates for its key"
+                "no registered certificate has {serial}, so check the number: the revocation applies to that \
+                 certificate when it is presented, and to every certificate below it, but not to other \
+                 certificates for its key"
             ));
         }
         if let Some(External { authority, .. }) = external.as_ref().filter(|_| is_denial) {
@@ -185,7 +186,7 @@ impl Operations {
     }
 
     /// Makes sure that a selector which names an external authority reaches every certificate below it.
-    /// Returns the authority if it is the one that changes.
+    /// Returns the authority if its own state changes.
     async fn prepare(
         &self,
         permit: Permit<'_>,
@@ -249,7 +250,7 @@ impl Operations {
             self.change(permit, Operation::RotateTicketKeys { keys }).await
         };
         if let Err(error) = rotated.await {
-            warn!(%error, "the ticket keys were not dropped after an authority was denied");
+            warn!(%error, "failed to rotate the ticket keys after an authority was denied");
         }
     }
 
@@ -275,8 +276,8 @@ impl Operations {
                 discards,
             ));
         }
-        // revoqctl and the console rehearse a revocation before they confirm it, so this must not need the
-        // message log.
+        // revoqctl and the console do a dry run before every revocation, so the dry run must succeed without
+        // the message log.
         let in_the_log = self.count_discarded(permit, &filters).await.unwrap_or_else(|error| {
             warnings.push(format!(
                 "offline sessions are not counted, because the message log is unavailable: {error}"
@@ -331,7 +332,7 @@ impl Operations {
             return Ok(());
         }
         Err(Error::Unavailable(format!(
-            "no count of live sessions from {}; nothing changed, try again in a few seconds",
+            "cannot count the live sessions of {}; nothing changed, try again in a few seconds",
             silent.join(", ")
         )))
     }
@@ -345,7 +346,7 @@ fn check_comment(comment: &str) -> Result<(), Error> {
 }
 
 /// Accepts a repeated transition if there are certificates left to link. The authority may have entered the
-/// state before they could be linked to it, in which case only they change.
+/// state before they could be linked to it, in which case only those certificates change.
 fn unless_links_follow(refusal: Refusal, unlinked: &[Link]) -> Result<Outcome, Refusal> {
     match refusal {
         Refusal::Illegal { from, to, .. } if from == to && !unlinked.is_empty() => Ok(Outcome::default()),

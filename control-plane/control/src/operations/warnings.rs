@@ -27,8 +27,8 @@ pub(super) fn of_key_usage(authority: &AuthorityView) -> Option<String> {
     let is_lacking = authority.state != State::Deleted && !Outline::of(&authority.der)?.may_sign_certificates;
     is_lacking.then(|| {
         format!(
-            "the key usage of authority {}/{} lacks keyCertSign, so other software rejects its certificates: have it issued \
-             again with keyCertSign, and trust that certificate",
+            "the key usage of authority {}/{} lacks keyCertSign, so other software rejects its certificates: \
+             have it reissued with keyCertSign, and trust the new certificate",
             authority.tenant, authority.name
         )
     })
@@ -42,8 +42,9 @@ pub(super) fn of_gaps(reader: &dyn Reader, authority: &Authority) -> Result<Opti
     names.extend(is_truncated.then(|| "possibly other CAs".to_owned()));
     Ok((!names.is_empty()).then(|| {
         format!(
-            "tenant {tenant} has certificates whose path ends at an unknown issuer, and they are not affected: {}. If such an \
-             issuer is below authority {name}, trust it with `revoqctl authority trust` to extend the denial",
+            "tenant {tenant} has certificates whose path ends at an unknown issuer, and they are not \
+             affected: {}. If such an issuer is below authority {name}, trust it with \
+             `revoqctl authority trust` to extend the denial",
             some_of(names.iter())
         )
     }))
@@ -65,8 +66,9 @@ pub(super) fn of_certificates(
     if !incomplete.is_empty() {
         let devices = some_of(incomplete.iter().map(|one| format!("{}/{}", one.tenant, one.device)));
         warnings.push(format!(
-            "the certificates of devices {devices} were restored without their contents, and are suspended whenever a denial may \
-             affect them: to end that, `revoqctl certificate register DEVICE FILE` for each"
+            "the certificates of devices {devices} were restored without their contents, and are suspended \
+             whenever a denial may affect them: to fix this, run `revoqctl certificate register DEVICE FILE` \
+             for each"
         ));
     }
     Ok(warnings)
@@ -77,17 +79,19 @@ pub(super) fn of(settings: &Settings) -> Vec<String> {
     let client_certificate = settings.client_certificate;
     let open = match (client_certificate, settings.anonymous) {
         (ClientCertificate::Required, _) | (_, Anonymous::Refuse) => return Vec::new(),
-        (_, Anonymous::Allow) => "whoever shows no credential is let in",
+        (_, Anonymous::Allow) => "clients without credentials are accepted",
         (_, Anonymous::Unchecked) => {
-            "whoever shows no certificate is let in, and usernames and passwords of CONNECT are not checked"
+            "clients without a certificate are accepted, and CONNECT usernames and passwords are not checked"
         }
     };
     vec![format!(
-        "client_certificate is {client_certificate}, so {open}: to end that, `revoqctl setting set anonymous refuse`"
+        "client_certificate is {client_certificate}, so {open}: to require credentials, run \
+         `revoqctl setting set anonymous refuse`"
     )]
 }
 
-/// X.509 lets a CA lift a `certificateHold`, so callers expect it to be temporary.
+/// Warns that a revocation with reason `certificateHold` is permanent. X.509 lets a CA lift a hold, so
+/// callers may expect it to be temporary.
 pub(super) fn of_transition(transition: Transition) -> Option<String> {
     (transition == Transition::Revoke(RevocationReason::CertificateHold)).then(|| {
         "a revocation is permanent, even with reason certificateHold; for a temporary hold use `suspend` (state \
@@ -96,7 +100,8 @@ pub(super) fn of_transition(transition: Transition) -> Option<String> {
     })
 }
 
-/// Once a policy is attached, clients may do only what a policy allows, and that includes connecting.
+/// Warns if no policy allows `connect`. Once a policy is attached, clients may do only what a policy allows,
+/// and that includes connecting.
 pub(super) fn of_policies(reader: &dyn Reader, tenant: &TenantName) -> Result<Option<String>, ReadError> {
     let mut policies = query::policies(reader, tenant)?;
     let attached: BTreeSet<_> =
@@ -119,7 +124,8 @@ pub(super) fn of_drained(reader: &dyn Reader) -> Result<Vec<String>, ReadError> 
     let gone = drained.into_iter().filter(|drained| !nodes.iter().any(|node| node.name == drained.name));
     let text = |Drained { name, .. }| {
         format!(
-            "{name} is drained and not running; it would serve nobody: to end that, `revoqctl node undrain {name}`"
+            "{name} is drained and not running; it will accept no clients when it starts: to return it to \
+             service, run `revoqctl node undrain {name}`"
         )
     };
     Ok(gone.take(NAMES_MAX).map(text).collect())
@@ -165,7 +171,7 @@ fn open(names: &[TenantName], count: u64) -> Option<String> {
         }
     };
     Some(format!(
-        "in {whose}, every client may publish and subscribe to every topic: to end that, \
+        "in {whose}, every client may publish and subscribe to every topic: to restrict them, run \
          `revoqctl policy apply own-topics{option}`"
     ))
 }
@@ -175,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_open_is_said() {
+    fn settings_that_accept_unauthenticated_clients_cause_a_warning() {
         let of = |client_certificate, anonymous| {
             of(&Settings { client_certificate, anonymous, ..Settings::default() }).pop().unwrap_or_default()
         };
@@ -186,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn open_tenants_are_named_with_the_command_that_closes_them() {
+    fn tenants_without_policies_are_named_with_the_command_to_restrict_them() {
         for (names, count, whose, command) in [
             (&["default"][..], 1, "in tenant default, ", "own-topics`"),
             (&["b"], 1, "in tenant b, ", "own-topics --tenant b`"),
@@ -194,7 +200,7 @@ mod tests {
             (&["b", "c", "d"], 5, "in tenants b, c, d and 2 more, ", "own-topics --tenant NAME`"),
         ] {
             let names: Vec<TenantName> = names.iter().map(|name| name.parse().expect("a name")).collect();
-            let text = open(&names, count).expect("they are open");
+            let text = open(&names, count).expect("a warning");
             assert!(text.starts_with(whose) && text.ends_with(command), "{text}");
         }
         assert_eq!(open(&[], 0), None);

@@ -83,7 +83,7 @@ impl ClusterAuthority {
     /// Loads the authority from the cluster's replicated row.
     pub(crate) fn open(signer: FileSigner, cluster: &Cluster) -> Result<ClusterAuthority, Error> {
         let (issuing, sealed_key) = unpack(&cluster.sealed_authority_key)
-            .ok_or_else(|| Error::corrupt("the cluster authority", "the issuing certificate is cut short"))?;
+            .ok_or_else(|| Error::corrupt("the cluster authority", "the issuing certificate is truncated"))?;
         let (issuing, sealed_key) = (issuing.to_vec(), sealed_key.to_vec());
         Ok(ClusterAuthority { signer, root: cluster.authority_der.clone(), issuing, sealed_key })
     }
@@ -174,7 +174,7 @@ fn end_of(certificate: &[u8]) -> Result<Millis, Error> {
 
 /// Stores the issuing certificate together with its sealed key: certificate length, certificate, key.
 fn pack(certificate: &[u8], sealed_key: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(certificate.len()).expect("a certificate made here is about 500 bytes");
+    let length = u32::try_from(certificate.len()).expect("the issuing certificate is about 500 bytes");
     [&length.to_be_bytes(), certificate, sealed_key].concat()
 }
 

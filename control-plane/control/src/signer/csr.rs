@@ -13,7 +13,7 @@ use crate::error::Error;
 pub(crate) const CSR_BYTES_MAX: usize = 16 * 1_024;
 
 const FIELD: &str = "csr";
-const OPENSSL: &str = "make one with `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256`";
+const OPENSSL: &str = "create one with `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256`";
 /// Signature algorithms that use SHA-1: the two OIDs of PKCS#1 v1.5, and ECDSA.
 const OIDS_SHA1: [&str; 3] = ["1.2.840.113549.1.1.5", "1.3.14.3.2.29", "1.2.840.10045.4.1"];
 
@@ -45,7 +45,7 @@ impl Csr {
         })?;
         if !rest.is_empty() {
             let found = format!("{} bytes after the request", rest.len());
-            return Err(Error::invalid(FIELD, found, "send the request alone"));
+            return Err(Error::invalid(FIELD, found, "remove the trailing data"));
         }
         Csr::read(&csr)
     }
@@ -59,10 +59,10 @@ impl Csr {
             return Err(Error::invalid(FIELD, "signature with SHA-1", "sign the request with SHA-256"));
         }
         csr.verify_signature().map_err(|_| {
-            Error::invalid(FIELD, "its signature", "does not verify: sign the request with the key inside it")
+            Error::invalid(FIELD, "its signature", "it does not verify; sign with the matching private key")
         })?;
         let common_name = info.subject.iter_common_name().next().map(|name| {
-            let remedy = "it is no text; give the common name with the request (--common-name)";
+            let remedy = "it is not a text string; specify the common name with --common-name";
             value_text(name).ok_or_else(|| Error::invalid(FIELD, "the subject's common name", remedy))
         });
         Ok(Csr { public_key, common_name: common_name.transpose(), names: names(csr) })

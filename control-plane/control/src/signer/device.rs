@@ -55,7 +55,7 @@ pub(crate) fn sign(
     let authority = authority(reader, &request.tenant, request.authority.as_ref())?;
     let sealed_key = authority.sealed_key.as_deref().ok_or_else(|| {
         Error::Precondition(format!(
-            "authority `{}/{}` is an external one, whose key is not here; name one that was created here",
+            "authority `{}/{}` is external, so Revoq does not hold its key; use one created by Revoq",
             authority.tenant, authority.name
         ))
     })?;
@@ -142,7 +142,7 @@ fn authority(
         let found = found.ok_or_else(|| not_found("authority", format!("{tenant}/{name}")))?;
         if found.status.state != State::Active {
             return Err(Error::Precondition(format!(
-                "authority `{tenant}/{name}` is {} and signs nothing; name another",
+                "authority `{tenant}/{name}` is {} and cannot sign; use another authority",
                 found.status.state
             )));
         }
@@ -153,11 +153,12 @@ fn authority(
     match authorities.len() {
         1 => Ok(authorities.swap_remove(0)),
         0 => Err(Error::Precondition(format!(
-            "tenant `{tenant}` has no authority that can sign; an administrator makes one with `revoqctl authority create`"
+            "tenant `{tenant}` has no authority that can sign; an administrator can create one with \
+             `revoqctl authority create`"
         ))),
         _ => {
             let names: Vec<&str> = authorities.iter().map(|one| one.name.as_str()).collect();
-            let remedy = format!("tenant {tenant} has several; name one of {}", names.join(", "));
+            let remedy = format!("tenant {tenant} has several authorities; use one of {}", names.join(", "));
             Err(Error::invalid("authority", "", remedy))
         }
     }
@@ -205,7 +206,7 @@ fn not_after(authority: &Authority, ttl_ms: u64, now: Millis) -> Result<(Millis,
     };
     if wanted.saturating_sub(left) > overhang_max {
         let remedy = format!(
-            "authority {} ends at {}; ask for at most {}, or leave it out",
+            "authority {} expires at {}; use at most {}, or omit it",
             authority.name,
             authority.not_after,
             format_duration(in_whole_units(left))
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_outlives_its_authority_by_a_little_ends_with_it() {
+    fn a_lifetime_slightly_beyond_the_authority_is_shortened() {
         let ten_years = 3_650 * DAY_MS;
         for (authority, asked, expected) in [
             (ten_years, 0, (365 * DAY_MS, false)),
@@ -309,8 +310,8 @@ mod tests {
             assert_eq!(ends(authority, asked), Ok(expected), "{authority} {asked}");
         }
         let refused = ends(ten_years - 971, 2 * ten_years).expect_err("far too long");
-        assert!(refused.starts_with("ttl `7300d` is not valid: authority factory ends at 20"), "{refused}");
-        assert!(refused.ends_with("ask for at most 3649d, or leave it out"), "{refused}");
+        assert!(refused.starts_with("ttl `7300d` is not valid: authority factory expires at "), "{refused}");
+        assert!(refused.ends_with("use at most 3649d, or omit it"), "{refused}");
         let refused = ends(5_000_000, 36_000_000).expect_err("too long");
         assert!(refused.starts_with("ttl `10h`") && refused.contains("at most 1h"), "{refused}");
     }

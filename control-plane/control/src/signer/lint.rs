@@ -31,7 +31,7 @@ fn ensure(condition: bool, what: &str) -> Result<(), Error> {
 fn parse<'a>(what: &str, der: &'a [u8]) -> Result<X509Certificate<'a>, Error> {
     let (rest, parsed) =
         X509Certificate::from_der(der).map_err(|error| Error::Signing(format!("{what}: {error}")))?;
-    ensure(rest.is_empty(), "bytes after its end")?;
+    ensure(rest.is_empty(), "trailing bytes")?;
     Ok(parsed)
 }
 
@@ -71,14 +71,14 @@ fn subject(certificate: &X509Certificate<'_>, leaf: &LeafProfile) -> Result<(), 
 fn extensions(certificate: &X509Certificate<'_>, leaf: &LeafProfile) -> Result<(), Error> {
     let mut seen = BTreeSet::new();
     for extension in certificate.extensions() {
-        ensure(seen.insert(extension.oid.to_id_string()), "an extension twice")?;
-        ensure(!extension.parsed_extension().unsupported(), "an extension nobody asked for")?;
+        ensure(seen.insert(extension.oid.to_id_string()), "duplicate extension")?;
+        ensure(!extension.parsed_extension().unsupported(), "unsupported extension")?;
     }
     let found = |what| move |_| Error::Signing(format!("a certificate failed its check: {what}"));
     let constraints = certificate.basic_constraints().map_err(found("basic constraints"))?;
-    ensure(constraints.is_some_and(|basic| basic.critical && !basic.value.ca), "not an authority")?;
+    ensure(constraints.is_some_and(|basic| basic.critical && !basic.value.ca), "basic constraints CA:FALSE")?;
     let usage = certificate.key_usage().map_err(found("key usage"))?;
-    ensure(usage.is_some_and(|u| u.critical && u.value.flags == 1), "key usage digitalSignature alone")?;
+    ensure(usage.is_some_and(|u| u.critical && u.value.flags == 1), "key usage of only digitalSignature")?;
     let extended = certificate.extended_key_usage().map_err(found("extended key usage"))?;
     let right = extended.is_some_and(|extended| {
         let usage = extended.value;

@@ -93,7 +93,7 @@ impl Signer for FileSigner {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "the shape of map_err")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 pub(crate) fn signing(error: rcgen::Error) -> Error {
     Error::Signing(error.to_string())
 }

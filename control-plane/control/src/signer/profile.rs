@@ -120,5 +120,5 @@ impl LeafProfile {
 fn date(time: Millis) -> Result<OffsetDateTime, Error> {
     let seconds = i64::try_from(time.0 / 1_000).unwrap_or(i64::MAX);
     OffsetDateTime::from_unix_timestamp(seconds)
-        .map_err(|_| Error::Signing(format!("{} ms is beyond what a certificate can say", time.0)))
+        .map_err(|_| Error::Signing(format!("{} ms is outside the range of X.509 times", time.0)))
 }

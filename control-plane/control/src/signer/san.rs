@@ -56,7 +56,7 @@ impl San {
                 GeneralName::OtherName(kind, _) => format!("a name of the type {}", kind.to_id_string()),
                 other => other.to_string(),
             };
-            let remedy = "DNS, IP, URI and email names are issued; give the names with the request (--san)";
+            let remedy = "only DNS, IP, URI and email names are supported; specify the names with --san";
             Error::invalid(field, found, remedy)
         })?;
         san.check(field)?;
@@ -78,17 +78,17 @@ impl San {
         let wrong = |remedy: &str| Err(Error::invalid(field, self, remedy));
         let (San::Dns(name) | San::Uri(name) | San::Email(name)) = self else { return Ok(()) };
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
-            return wrong("a name has 1 to 255 bytes");
+            return wrong("a name must be 1 to 255 bytes long");
         }
         if !name.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return wrong("names are printable ASCII without spaces; write others in their ASCII form");
+            return wrong("a name must be printable ASCII without spaces; use its ASCII-encoded form");
         }
         match self {
             San::Dns(_) if !is_dns_name(name) => {
-                wrong("expected a DNS name, optionally with a first label *")
+                wrong("expected a DNS name, optionally with * as its first label")
             }
             San::Uri(_) if name.to_ascii_lowercase().starts_with(RESERVED_URI) => {
-                wrong("urn:revoq: names identities and is set by the control plane alone")
+                wrong("the prefix urn:revoq: is reserved for the control plane")
             }
             San::Uri(_) if !name.contains(':') => wrong("expected a URI with its scheme"),
             San::Email(_) if !is_mailbox(name) => wrong("expected local-part@domain"),
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
+    fn valid_names_parse_and_invalid_names_are_rejected() {
         for good in [
             "DNS:device-1.example",
             "DNS:*.example",

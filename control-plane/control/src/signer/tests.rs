@@ -74,7 +74,7 @@ fn verify(der: &[u8], chain: &[Vec<u8>], root: &[u8], now: Millis) -> Result<(),
 }
 
 #[test]
-fn what_is_signed_verifies_with_webpki() -> Result<(), Box<dyn std::error::Error>> {
+fn signed_certificates_verify_with_webpki() -> Result<(), Box<dyn std::error::Error>> {
     let signer = signer()?;
     let authority = authority(&signer)?;
     let issuing = Issuing { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
@@ -94,7 +94,7 @@ fn what_is_signed_verifies_with_webpki() -> Result<(), Box<dyn std::error::Error
 }
 
 #[test]
-fn another_key_encryption_key_signs_nothing() -> Result<(), Error> {
+fn signing_fails_with_the_wrong_key_encryption_key() -> Result<(), Error> {
     let authority = authority(&signer()?)?;
     let issuing = Issuing { certificate: &authority.certificate, sealed_key: &authority.sealed_key };
     let signed = signer()?.sign(issuing, &leaf(GeneratedKey::new()?.public())?);
@@ -155,7 +155,7 @@ fn a_cluster_authority_signs_nodes_below_its_root() -> Result<(), Box<dyn std::e
         assert_eq!(peer.fingerprint, revoq_credentials::Fingerprint::of(&chain[0]));
     }
     let server = authority.issue_server("one", key.public(), vec![San::Dns("localhost".into())], NOW)?;
-    assert!(verify(&server[0], &server[1..], authority.root(), NOW).is_err(), "no client");
+    assert!(verify(&server[0], &server[1..], authority.root(), NOW).is_err(), "not valid for client auth");
     let ten_years = authority.issue(request(ClusterRole::Broker))?;
     assert!(verify(&ten_years[0], &ten_years[1..], authority.root(), NOW.plus(9 * 365 * DAY_MS)).is_ok());
     Ok(())
@@ -175,7 +175,7 @@ fn refusal(csr: &[u8]) -> String {
 }
 
 #[test]
-fn requests_of_good_keys_are_taken_as_der_and_pem() -> Result<(), Box<dyn std::error::Error>> {
+fn requests_with_supported_keys_are_accepted_as_der_and_pem() -> Result<(), Box<dyn std::error::Error>> {
     let keys = [
         KeyPair::generate()?,
         KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384)?,
@@ -206,7 +206,7 @@ fn bad_requests_are_refused() -> Result<(), Box<dyn std::error::Error>> {
     let good = request(&KeyPair::generate()?)?;
     let mut forged = good.clone();
     *forged.last_mut().expect("not empty") ^= 1;
-    assert!(refusal(&forged).contains("signature"), "the signature is wrong");
+    assert!(refusal(&forged).contains("signature"), "a forged signature");
     let trailing = [good.as_slice(), &[0]].concat();
     assert!(refusal(&trailing).contains("1 bytes after the request"));
     assert!(refusal(&good[..good.len() - 1]).contains("not a PKCS#10 request"));
@@ -220,20 +220,20 @@ fn bad_requests_are_refused() -> Result<(), Box<dyn std::error::Error>> {
     reserved.subject_alt_names.push(SanType::URI("urn:revoq:default:other".try_into()?));
     let reserved = reserved.serialize_request(&KeyPair::generate()?)?;
     let names = Csr::parse(reserved.der())?.names.expect_err("refused").to_string();
-    assert!(names.contains("set by the control plane alone"), "{names}");
+    assert!(names.contains("reserved for the control plane"), "{names}");
     Ok(())
 }
 
 /// A request as Windows creates them, with a legacy string type and a user principal name.
 #[test]
-fn what_a_request_asks_for_in_vain_matters_only_where_it_is_used() -> Result<(), Box<dyn std::error::Error>> {
+fn unsupported_names_in_a_request_fail_only_when_used() -> Result<(), Box<dyn std::error::Error>> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, DnValue::TeletexString("Pump 7".try_into()?));
     let principal = (vec![1, 3, 6, 1, 4, 1, 311, 20, 2, 3], "pump@example.com".into());
     params.subject_alt_names.push(SanType::OtherName(principal));
     let csr = Csr::parse(params.serialize_request(&KeyPair::generate()?)?.der())?;
     assert_eq!(csr.common_name?.as_deref(), Some("Pump 7"));
-    let names = csr.names.expect_err("no such name is issued").to_string();
+    let names = csr.names.expect_err("unsupported name type").to_string();
     assert!(names.contains("1.3.6.1.4.1.311.20.2.3") && names.contains("--san"), "{names}");
     Ok(())
 }
@@ -281,7 +281,7 @@ fn usable_keys() -> Result<Vec<Vec<u8>>, Box<dyn std::error::Error>> {
 }
 
 #[test]
-fn what_the_handshake_verifies_can_be_registered() -> Result<(), Box<dyn std::error::Error>> {
+fn every_key_type_that_tls_verifies_can_be_registered() -> Result<(), Box<dyn std::error::Error>> {
     let keys = usable_keys()?;
     for spki in &keys {
         let (_, key) = SubjectPublicKeyInfo::from_der(spki).expect("a public key");
@@ -291,13 +291,13 @@ fn what_the_handshake_verifies_can_be_registered() -> Result<(), Box<dyn std::er
     for verifier in verifiers.mapping.iter().flat_map(|(_, verifiers)| *verifiers) {
         let identifier = verifier.public_key_alg_id().as_ref().to_vec();
         let is_of = |key: &Vec<u8>| key.windows(identifier.len()).any(|part| part == identifier);
-        assert!(keys.iter().any(is_of), "the library has learnt a kind of key: {verifier:?}");
+        assert!(keys.iter().any(is_of), "rustls supports a new key type: {verifier:?}");
     }
     Ok(())
 }
 
 #[test]
-fn serial_numbers_are_positive_and_full() -> Result<(), Error> {
+fn serial_numbers_are_positive_and_have_no_leading_zero() -> Result<(), Error> {
     for _ in 0..1_000 {
         let serial = random_serial()?;
         assert!((0x40..0x80).contains(&serial[0]), "{serial:?}");
