@@ -1,4 +1,4 @@
-//! A cluster that has lost all its data is restored from a backup, and denies what was denied after it.
+//! Restoring a cluster that has lost all its data. Credentials denied after the backup must stay denied.
 
 mod messages;
 mod replay;
@@ -12,7 +12,7 @@ use revoq_tests::process::Done;
 use revoq_tests::{Access, Client, Device, Fleet, Plan, fleet, mqtt, until};
 use tempfile::TempDir;
 
-/// How long the replicas may take to start and find each other.
+/// How long the replicas may take to start and form a cluster.
 const RESTORES_WITHIN: Duration = Duration::from_secs(120);
 
 /// One replica with a secret, and one broker node.
@@ -99,8 +99,8 @@ async fn lose_everything(fleet: &Fleet) -> Result<()> {
     Ok(())
 }
 
-/// Starts every replica with `backup`, and waits until the first responds. Returns the `revoqctl` option that
-/// selects its data directory as the context.
+/// Starts every replica with `backup` and waits until the first responds. Returns the `revoqctl` option that
+/// selects that replica's data directory as the context.
 async fn restore(fleet: &Fleet, backup: &Path) -> Result<String> {
     let backup = backup.to_str().context("a path in UTF-8")?;
     for n in 0..fleet.replicas() {
@@ -125,7 +125,7 @@ async fn gets_in(fleet: &Fleet, device: &Device) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_cluster_lets_no_revoked_device_in() -> Result<()> {
+async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
     let fleet = Fleet::start(Plan { is_told: true, brokers: 1, ..Plan::default() }).await?;
     let (kept, revoked) = (fleet.issue("kept").await?, fleet.issue("revoked").await?);
     let folder = TempDir::new()?;
@@ -138,7 +138,7 @@ async fn a_restored_cluster_lets_no_revoked_device_in() -> Result<()> {
     }
     back_up(&fleet, path, &[]).await?;
     let made = backups(folder.path())?;
-    ensure!(made.len() == 1, "only the audit log is written before an hour is over: {made:?}");
+    ensure!(made.len() == 1, "expected one backup within the hour: {made:?}");
 
     lose_everything(&fleet).await?;
     restore(&fleet, &made[0]).await?;
@@ -149,10 +149,10 @@ async fn a_restored_cluster_lets_no_revoked_device_in() -> Result<()> {
     })
     .await?;
     let status = fleet.revoqctl_ok(&["--context", &context, "cluster", "status"]).await?;
-    ensure!(status.contains("revoqctl audit replay"), "it says what to do: {status}");
-    ensure!(!fleet.replica_ready(0).await && !gets_in(&fleet, &kept).await, "nobody gets in yet");
+    ensure!(status.contains("revoqctl audit replay"), "the status lacks the next step: {status}");
+    ensure!(!fleet.replica_ready(0).await && !gets_in(&fleet, &kept).await, "the cluster opened early");
     let early = fleet.revoqctl(&["device", "create", "early"]).await?;
-    ensure!(early.code != 0, "an administrator may have been removed after the backup");
+    ensure!(early.code != 0, "administrators must be rejected until the audit log is replayed");
 
     let done = fleet.revoqctl_ok(&["--context", &context, "audit", "replay", path, "--finish"]).await?;
     ensure!(done.contains("devices are let in"), "{done}");
@@ -165,7 +165,7 @@ async fn a_restored_cluster_lets_no_revoked_device_in() -> Result<()> {
     }
     // A certificate that was issued after the backup can be cut like any other.
     fleet.revoqctl_ok(&["device", "suspend", "new", "--wait"]).await?;
-    ensure!(!gets_in(&fleet, &new).await, "it is suspended");
+    ensure!(!gets_in(&fleet, &new).await, "a suspended device is accepted");
     fleet.agreed(RESTORES_WITHIN).await?;
     Ok(())
 }

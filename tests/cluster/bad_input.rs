@@ -1,4 +1,5 @@
-//! Bad input to the API: its status, with field, value and remedy; nothing changes; audit has it where it should.
+//! Invalid API requests. Each returns the right status code with the field, value and remedy, changes
+//! nothing, and is audited where required.
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -16,15 +17,15 @@ use revoq_tests::scram::{set_password, verifier};
 use tokio::process::Command;
 use tonic::{Code, Status};
 
-/// The refusal has this code and its message names all of these.
+/// Checks that `result` is an error with `code` whose message contains all of `names`.
 fn refusal<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, names: &[&str]) -> Result<()> {
     let status = match result {
-        Ok(answer) => anyhow::bail!("{code:?} {names:?} expected, not {answer:?}"),
+        Ok(answer) => anyhow::bail!("expected {code:?} {names:?}, got {answer:?}"),
         Err(status) => status,
     };
-    ensure!(status.code() == code, "{code:?} {names:?} expected: {status:?}");
+    ensure!(status.code() == code, "expected {code:?} {names:?}, got {status:?}");
     for name in names {
-        ensure!(status.message().contains(name), "{name:?} is not named: {}", status.message());
+        ensure!(status.message().contains(name), "the message lacks {name:?}: {}", status.message());
     }
     Ok(())
 }
@@ -53,7 +54,7 @@ fn sign(csr: Vec<u8>) -> v1::SignCertificateRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_and_signing_requests() -> Result<()> {
+async fn invalid_certificates_and_signing_requests_are_rejected() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     let known = lab.issue("known").await?;
     let der = known.leaf.chain[0].as_ref().to_vec();
@@ -82,13 +83,13 @@ async fn certificates_and_signing_requests() -> Result<()> {
     let unknown = v1::SignCertificateRequest { authority: "nobody".into(), ..sign(good) };
     refusal(client.sign(unknown).await, Code::NotFound, &["nobody"])?;
 
-    ensure!(revision(&lab).await? == before, "a refused certificate left something behind");
+    ensure!(revision(&lab).await? == before, "a rejected certificate changed the state");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_ids_and_sizes() -> Result<()> {
+async fn invalid_names_ids_and_sizes_are_rejected() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     let mut devices = DevicesClient::new(lab.channel(0)?);
     let device =
@@ -129,7 +130,7 @@ async fn names_ids_and_sizes() -> Result<()> {
     Ok(())
 }
 
-/// An administrator's certificate and key, PEM.
+/// Issues an administrator's certificate, and returns the chain and key as PEM.
 async fn administrator(lab: &Lab, name: &str, role: v1::Role, ttl_ms: u64) -> Result<(String, String)> {
     let request =
         v1::IssueAdministratorRequest { name: name.into(), role: role.into(), ttl_ms, ..Default::default() };
@@ -149,7 +150,7 @@ async fn audited(lab: &Lab, actor: &str) -> Result<Vec<v1::AuditEntry>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_roles() -> Result<()> {
+async fn calls_without_the_required_role_are_rejected() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     let device = lab.issue("device").await?;
     let by_id = v1::Selector { selector: Some(Selector::CertificateId(device.certificate.id.clone())) };
@@ -181,35 +182,35 @@ async fn wrong_roles() -> Result<()> {
         "the refusal is not in the audit log: {entries:#?}"
     );
 
-    // A removed administrator is nobody, from the next call on.
+    // A removed administrator is rejected from the next call on.
     let mut administrators = AdministratorsClient::new(lab.channel(0)?);
     administrators.remove(v1::RemoveAdministratorRequest { name: "otto".into() }).await?;
     let mut credentials = v1::credentials_client::CredentialsClient::new(operator);
     refusal(credentials.transition(suspend()).await, Code::Unauthenticated, &["otto"])?;
 
-    // A device's certificate is none of the cluster authority's.
+    // A device certificate is not signed by the cluster authority.
     let folder = lab.write_pem(&device)?;
     let (chain, key) = (folder.join("chain.pem"), folder.join("key.pem"));
     let stranger = lab.channel_as(0, &std::fs::read_to_string(chain)?, &std::fs::read_to_string(key)?)?;
     let result = CertificatesClient::new(stranger).show(by_id).await;
-    ensure!(result.is_err(), "a device's certificate let it administer");
+    ensure!(result.is_err(), "a device certificate was accepted as an administrator's");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_administrator_is_told_so() -> Result<()> {
+async fn an_expired_administrator_gets_an_explanatory_error() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     let (certificate, key) = administrator(&lab, "short", v1::Role::Auditor, 2_000).await?;
     let channel = lab.channel_as(0, &certificate, &key)?;
-    let expired = revoq_tests::until("it expires", std::time::Duration::from_secs(20), || async {
+    let expired = revoq_tests::until("the expiry", std::time::Duration::from_secs(20), || async {
         let result =
             v1::settings_client::SettingsClient::new(channel.clone()).list(v1::ListSettingsRequest {}).await;
         Ok(result.err())
     })
     .await?;
     refusal(Err::<(), _>(expired), Code::Unauthenticated, &["short", "expired", "administrator issue"])?;
-    // A new connection is told the same, not just dropped in the handshake.
+    // A new connection gets the same error instead of a failed handshake.
     let fresh = lab.channel_as(0, &certificate, &key)?;
     let result = v1::settings_client::SettingsClient::new(fresh).list(v1::ListSettingsRequest {}).await;
     refusal(result, Code::Unauthenticated, &["short", "expired"])?;
@@ -218,7 +219,7 @@ async fn an_expired_administrator_is_told_so() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_and_passwords() -> Result<()> {
+async fn invalid_tokens_and_passwords_are_rejected() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     set_password(&lab, "kiosk-4", "kiosk", "pencil").await?;
     lab.create_token("meter", "known-token").await?;
@@ -234,7 +235,7 @@ async fn tokens_and_passwords() -> Result<()> {
         let refused = tokens.create(token("other", text)).await;
         let message = refused.as_ref().err().map(|status| status.message().to_owned()).unwrap_or_default();
         refusal(refused, Code::InvalidArgument, &["text", "6 to 128"])?;
-        ensure!(!message.contains(text), "a token is repeated: {message}");
+        ensure!(!message.contains(text), "the error reveals the token: {message}");
     }
     refusal(tokens.create(token("other", "kiosk-4")).await, Code::InvalidArgument, &["token", "username"])?;
     refusal(tokens.create(token("other", "known-token")).await, Code::AlreadyExists, &["meter"])?;
@@ -262,10 +263,10 @@ async fn tokens_and_passwords() -> Result<()> {
     refusal(passwords.set(password("other", None)).await, Code::InvalidArgument, &["verifier"])?;
     let same = passwords.set(password("known-token", Some(sound))).await.map(drop);
     refusal(same.clone(), Code::InvalidArgument, &["username", "the token of a device"])?;
-    ensure!(!format!("{same:?}").contains("known-token"), "a token is repeated: {same:?}");
+    ensure!(!format!("{same:?}").contains("known-token"), "the error reveals the token: {same:?}");
     let audit = format!("{:?}", audited(&lab, "").await?);
     ensure!(audit.contains("kiosk-4") && !audit.contains("known-token"), "audit has a token: {audit}");
-    ensure!(revision(&lab).await? == before, "a refused credential left something behind");
+    ensure!(revision(&lab).await? == before, "a rejected credential changed the state");
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `revoqctl` as a person or a script uses it.
+//! `revoqctl`, as operators and scripts use it.
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::Lab;
@@ -6,7 +6,7 @@ use revoq_tests::process::{binary, run};
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_day_of_an_operator() -> Result<()> {
+async fn common_operator_commands_work() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     let status: Value =
         serde_json::from_str(&lab.revoqctl_ok(&["cluster", "status", "--output", "json"]).await?)?;
@@ -18,7 +18,7 @@ async fn a_day_of_an_operator() -> Result<()> {
     let key = std::fs::metadata(lab.folder().join("pump/key.pem"))?;
     ensure!(
         std::os::unix::fs::PermissionsExt::mode(&key.permissions()) & 0o777 == 0o600,
-        "key.pem is readable"
+        "key.pem does not have mode 0600"
     );
     let listed: Value =
         serde_json::from_str(&lab.revoqctl_ok(&["certificate", "list", "--output", "json"]).await?)?;
@@ -42,7 +42,7 @@ async fn a_day_of_an_operator() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exit_codes_and_errors_for_people() -> Result<()> {
+async fn failures_have_distinct_exit_codes_and_readable_errors() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     lab.revoqctl_ok(&["certificate", "issue", "pump", "--out", "pump"]).await?;
     let usage = lab.revoqctl(&["certificate", "suspend"]).await?;

@@ -1,4 +1,4 @@
-//! The web console in Chromium, and clients that we did not write as the devices.
+//! The web console in Chromium, with third-party MQTT clients as the devices.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/console.js");
 
-/// What the browser saw when it did something, signed in by a new link.
+/// Signs in with a new link, runs `scenario` in the browser, and returns its observations.
 async fn browse(lab: &Lab, what: &str, arguments: &[&str]) -> Result<Value> {
     let link = lab.revoqctl_ok(&["console"]).await?;
     browse_by(link.trim(), what, arguments).await
@@ -28,14 +28,14 @@ async fn browse_by(link: &str, what: &str, arguments: &[&str]) -> Result<Value> 
     Ok(seen)
 }
 
-/// A device with its files, as `revoqctl` writes them.
+/// Issues a certificate with `revoqctl`, and writes the device's files and the cluster's root certificate.
 async fn issue(lab: &Lab, device: &str) -> Result<()> {
     lab.revoqctl_ok(&["certificate", "issue", device, "--out", device]).await?;
     let root = lab.revoqctl_ok(&["cluster", "root"]).await?;
     Ok(std::fs::write(lab.folder().join("cluster.pem"), root)?)
 }
 
-/// A client from Debian that connects to a broker node with files of that folder.
+/// The command line of a mosquitto client that connects to a broker node with `files` in `directory`.
 fn client(lab: &Lab, broker: usize, program: &str, folder: &Path, files: [&str; 3]) -> Result<Vec<String>> {
     let port = lab.address(broker, ListenerKind::Tls)?.port().to_string();
     let [root, certificate, key] = files.map(|file| folder.join(file).display().to_string());
@@ -49,13 +49,13 @@ fn with_device(lab: &Lab, broker: usize, program: &str, device: &str) -> Result<
     client(lab, broker, program, lab.folder(), ["cluster.pem", &chain, &key])
 }
 
-/// Subscribes at a broker node, and stays.
+/// Starts a subscriber on a broker node, and waits until it is connected.
 async fn subscribe(lab: &Lab, broker: usize, device: &str) -> Result<Child> {
     let arguments = with_device(lab, broker, "mosquitto_sub", device)?;
     let mut command = Command::new(&arguments[0]);
     command.args(&arguments[1..]).args(["-t", "commands", "-i", &format!("{device}-{broker}")]);
     let child = command.kill_on_drop(true).spawn().context("mosquitto_sub runs")?;
-    wait::until("it is connected", Duration::from_secs(10), async || {
+    wait::until("the subscriber is connected", Duration::from_secs(10), async || {
         let sessions =
             lab.revoqctl_ok(&["session", "list", "--client-id", &format!("{device}-{broker}")]).await?;
         Ok(sessions.contains(device).then_some(()))
@@ -69,10 +69,10 @@ fn text<'a>(seen: &'a Value, name: &str) -> Result<&'a str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_signs_one_browser_in_once_and_programs_are_removed() -> Result<()> {
+async fn a_sign_in_link_works_once_and_api_tokens_can_be_removed() -> Result<()> {
     let lab = Lab::start(3, 1).await?;
     lab.revoqctl_ok(&["access", "create", "ci", "--role", "auditor"]).await?;
-    ensure!(browse(&lab, "remove", &["ci"]).await?["stays"] == 1, "it was not decided on");
+    ensure!(browse(&lab, "remove", &["ci"]).await?["stays"] == 1, "Cancel removed the token");
     let seen = browse(&lab, "link", &[]).await?;
     ensure!(text(&seen, "/first")? == "Now", "{seen:#}");
     ensure!(text(&seen, "/second")?.starts_with("This link was opened before, or has expired"), "{seen:#}");
@@ -81,7 +81,7 @@ async fn a_link_signs_one_browser_in_once_and_programs_are_removed() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_is_stopped_by_keyboard_and_its_next_attempt_shows() -> Result<()> {
+async fn a_device_is_suspended_by_keyboard_and_its_next_attempt_is_shown() -> Result<()> {
     let lab = Lab::start(1, 2).await?;
     issue(&lab, "pump-7").await?;
     let mut clients = [subscribe(&lab, 0, "pump-7").await?, subscribe(&lab, 1, "pump-7").await?];
@@ -90,7 +90,7 @@ async fn a_device_is_stopped_by_keyboard_and_its_next_attempt_shows() -> Result<
     let arguments: Vec<_> = std::iter::once("pump-7").chain(attempt.iter().map(String::as_str)).collect();
     let seen = browse(&lab, "stop", &arguments).await?;
     for client in &mut clients {
-        tokio::time::timeout(Duration::from_secs(5), client.wait()).await.context("it ends")??;
+        tokio::time::timeout(Duration::from_secs(5), client.wait()).await.context("the client exits")??;
     }
     ensure!(text(&seen, "/before")?.starts_with("Connected to "), "{seen:#}");
     ensure!(text(&seen, "/effect")?.ends_with("2 sessions are cut."), "{seen:#}");
@@ -103,14 +103,14 @@ async fn a_device_is_stopped_by_keyboard_and_its_next_attempt_shows() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn downloaded_files_connect_as_they_are() -> Result<()> {
+async fn downloaded_files_work_unmodified() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let folder = lab.folder().join("downloads");
     std::fs::create_dir(&folder)?;
     let target = folder.display().to_string();
     let seen = browse(&lab, "issue", &["thermometer", &target]).await?;
     ensure!(seen["names"] == serde_json::json!(["ca.pem", "client.crt", "client.key"]), "{seen:#}");
-    ensure!(seen["afterReload"] == 0, "the key is gone: {seen:#}");
+    ensure!(seen["afterReload"] == 0, "the key is still offered after a reload: {seen:#}");
     let arguments = client(&lab, 0, "mosquitto_pub", &folder, ["ca.pem", "client.crt", "client.key"])?;
     let publish = async |arguments: &[String]| {
         run_with(Command::new(&arguments[0]).args(&arguments[1..]).args(["-t", "t", "-m", "hello"])).await
@@ -124,7 +124,7 @@ async fn downloaded_files_connect_as_they_are() -> Result<()> {
     let pem = folder.join("bundle.pem").display().to_string();
     let openssl = ["pkcs12", "-in", &bundle, "-passin", "pass:pass word", "-nodes", "-out", &pem];
     let done = run_with(Command::new("openssl").args(openssl)).await?;
-    ensure!(done.code == 0, "openssl reads it: {}", done.err);
+    ensure!(done.code == 0, "openssl cannot read the bundle: {}", done.err);
     let with_bundle = client(&lab, 0, "mosquitto_pub", &folder, ["ca.pem", "bundle.pem", "bundle.pem"])?;
     let done = publish(&with_bundle).await?;
     ensure!(done.code == 0, "{}", done.err);
@@ -133,7 +133,7 @@ async fn downloaded_files_connect_as_they_are() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_that_a_device_sends_is_in_its_chart_within_a_second() -> Result<()> {
+async fn a_published_value_appears_in_the_chart_within_a_second() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     lab.set("message_access", "allow").await?;
     issue(&lab, "pump-7").await?;
@@ -149,7 +149,7 @@ async fn a_value_that_a_device_sends_is_in_its_chart_within_a_second() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requiring_certificates_cuts_those_whom_it_named() -> Result<()> {
+async fn requiring_certificates_cuts_the_clients_that_the_preview_listed() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     issue(&lab, "pump-7").await?;
@@ -162,7 +162,7 @@ async fn requiring_certificates_cuts_those_whom_it_named() -> Result<()> {
         command.args(["-h", "localhost", "-p", &port, "-t", "t", "-i", name]).arg("--cafile").arg(&root);
         without.push(command.kill_on_drop(true).spawn()?);
     }
-    wait::until("they are connected", Duration::from_secs(10), async || {
+    wait::until("both guests are connected", Duration::from_secs(10), async || {
         let sessions = lab.revoqctl_ok(&["session", "list"]).await?;
         Ok((sessions.contains("guest-1") && sessions.contains("guest-2")).then_some(()))
     })
@@ -174,16 +174,16 @@ async fn requiring_certificates_cuts_those_whom_it_named() -> Result<()> {
     named.sort_unstable();
     ensure!(named == ["guest-1", "guest-2"], "{seen:#}");
     for client in &mut without {
-        tokio::time::timeout(Duration::from_secs(5), client.wait()).await.context("it ends")??;
+        tokio::time::timeout(Duration::from_secs(5), client.wait()).await.context("the client exits")??;
     }
-    ensure!(with_certificate.try_wait()?.is_none(), "that of the device goes on");
+    ensure!(with_certificate.try_wait()?.is_none(), "the client with a certificate was cut");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// Names that would be markup, or a formula, in a careless program.
+/// The device names would become markup or a spreadsheet formula if they were not escaped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_have_no_fault_that_axe_knows_and_names_stay_text() -> Result<()> {
+async fn pages_pass_axe_and_escape_names() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     for name in ["<script>alert(1)<⁄script>", "=1+1", "\"><img src=x onerror=alert(1)>"] {
         lab.revoqctl_ok(&["device", "create", name, "--label", "site=north"]).await?;
@@ -216,7 +216,7 @@ async fn pages_have_no_fault_that_axe_knows_and_names_stay_text() -> Result<()> 
     ensure!(text(&found, "/text")?.contains("Connected clients"), "{found:#}");
     let seen = browse(&lab, "look", &paths).await?;
     let pages = seen["seen"].as_array().context("pages")?;
-    ensure!(pages.len() == 4 * paths.len(), "light and dark, wide and narrow");
+    ensure!(pages.len() == 4 * paths.len(), "expected each page in two themes and at two widths");
     for page in pages {
         ensure!(page["status"] == 200 && page["faults"] == Value::Array(Vec::new()), "{page:#}");
     }

@@ -1,4 +1,4 @@
-//! A change of state through any replica ends the sessions of that certificate on every node, and no other.
+//! A state change through any replica cuts that certificate's sessions on every node, and no other session.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{ReasonCode, Version};
@@ -10,7 +10,7 @@ fn by_fingerprint(device: &revoq_tests::Device) -> Selector {
     Selector::Fingerprint(device.certificate.fingerprint.clone())
 }
 
-/// Every broker confirmed, and together they cut so many sessions.
+/// Checks that every broker node confirmed the fence, and that they cut `sessions` sessions in total.
 fn confirmed(fence: &FenceUpdate, sessions: u64) -> Result<()> {
     ensure!(fence.nodes.iter().all(|node| node.state() == FenceState::Confirmed), "{fence:#?}");
     let cut: u64 = fence.nodes.iter().map(|node| node.sessions_cut).sum();
@@ -22,18 +22,19 @@ async fn refused(lab: &Lab, device: &revoq_tests::Device) -> Result<()> {
     for broker in 0..2 {
         match lab.try_connect(broker, device, "again").await? {
             Err(Refused::Tls(alert)) => {
-                ensure!(alert.contains("CertificateRevoked"), "another alert: {alert}");
+                ensure!(alert.contains("CertificateRevoked"), "unexpected alert: {alert}");
             }
             Err(Refused::ConnAck(reason)) => {
                 ensure!(reason == ReasonCode::NotAuthorized, "CONNACK {reason:?}");
             }
-            Ok(_) => anyhow::bail!("{} was let in at broker {broker}", device.name),
+            Ok(_) => anyhow::bail!("{} was accepted by broker {broker}", device.name),
         }
     }
     Ok(())
 }
 
-/// Connects a victim and a bystander to both brokers, changes the victim's state through `replica`, and checks all ends.
+/// Connects a victim and a bystander to both broker nodes, changes the victim's state through `replica`, and
+/// checks that only the victim is cut.
 async fn cut_through(
     lab: &Lab,
     replica: usize,
@@ -71,7 +72,7 @@ async fn suspend_reactivate_revoke_and_delete_through_every_replica() -> Result<
         let status = lab
             .transition(replica, Transition::Reactivate, by_fingerprint(&victim), false)
             .await
-            .expect_err("revoked is final");
+            .expect_err("a revocation is permanent");
         ensure!(status.code() == tonic::Code::FailedPrecondition, "{status:?}");
         ensure!(status.message().contains("revoked") && status.message().contains("active"), "{status:?}");
         refused(&lab, &victim).await?;
@@ -83,16 +84,16 @@ async fn suspend_reactivate_revoke_and_delete_through_every_replica() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn older_clients_just_end() -> Result<()> {
+async fn clients_before_mqtt_5_are_closed_without_disconnect() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     for (version, id) in [(Version::V31, "v31"), (Version::V311, "v311")] {
         let device = lab.issue(id).await?;
         let config = lab.tls(Some(&device.leaf))?;
         let client =
-            Client::connect(lab.broker(0), config.clone(), version, id).await?.expect("it is let in");
+            Client::connect(lab.broker(0), config.clone(), version, id).await?.expect("a valid client");
         confirmed(&lab.change(0, Transition::Suspend, by_fingerprint(&device)).await?, 1)?;
         ensure!(client.ended().await? == End::Silent);
-        ensure!(Client::connect(lab.broker(0), config, version, id).await?.is_err(), "{id} was let in again");
+        ensure!(Client::connect(lab.broker(0), config, version, id).await?.is_err(), "{id} was accepted");
     }
     lab.cluster.shutdown().await;
     Ok(())
@@ -107,7 +108,7 @@ async fn nothing_passes_a_shut_gate() -> Result<()> {
     let mut sending = lab.connect(0, &sender, "sender").await?;
     sending.publish_acknowledged("news/1", "before").await?;
     confirmed(&lab.change(0, Transition::Suspend, by_fingerprint(&sender)).await?, 1)?;
-    // The socket may still take bytes; nobody may read them.
+    // The socket may still accept bytes, but the broker must not process them.
     let _ = sending.publish("news/2", "after").await;
     let third = lab.issue("third").await?;
     lab.connect(0, &third, "third").await?.publish_acknowledged("news/3", "another").await?;

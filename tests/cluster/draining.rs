@@ -1,4 +1,4 @@
-//! A broker node that is to end sends its clients away little by little.
+//! A broker node that is shutting down disconnects its clients gradually.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 const DELAY: Duration = Duration::from_secs(1);
 const DURATION: Duration = Duration::from_secs(3);
-/// A node ends within this beyond its drain, on the busiest machine.
+/// How long a node may take to exit after its drain, even on a busy machine.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
 async fn fleet() -> Result<Fleet> {
@@ -19,7 +19,7 @@ async fn fleet() -> Result<Fleet> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_are_sent_away_evenly() -> Result<()> {
+async fn clients_are_disconnected_at_an_even_rate() -> Result<()> {
     let fleet = fleet().await?;
     let device = fleet.issue("device").await?;
     let clients = if std::env::var_os("REVOQ_LONG").is_some() { 5_000 } else { 60 };
@@ -34,17 +34,17 @@ async fn clients_are_sent_away_evenly() -> Result<()> {
     let asked = Instant::now();
     let ended = async { fleet.broker_process(0).terminate(ENDS_WITHIN).await };
     let meanwhile = async {
-        until("the node says that it is not ready", DELAY, || async {
+        until("the node reports that it is not ready", DELAY, || async {
             Ok(fleet.broker_ready(0, Duration::ZERO).await.is_err().then_some(()))
         })
         .await?;
-        // Load balancers may still send somebody.
+        // Load balancers may still route new clients to the node.
         fleet.connect(0, &device, "late").await?.ping().await?;
-        ensure!(asked.elapsed() < DELAY, "a busy machine: the client came too late to say anything");
+        ensure!(asked.elapsed() < DELAY, "inconclusive: the client connected after the drain delay");
         let mut times = Vec::new();
         while let Some(end) = ending.join_next().await {
             let (end, at) = end?;
-            ensure!(end? == End::Disconnect(ReasonCode::ServerShuttingDown), "a client was told otherwise");
+            ensure!(end? == End::Disconnect(ReasonCode::ServerShuttingDown), "unexpected reason code");
             times.push(at - asked);
         }
         Ok(times)
@@ -55,14 +55,14 @@ async fn clients_are_sent_away_evenly() -> Result<()> {
     let thirds = [0, 1, 2].map(|n| within(DELAY + DURATION / 3 * n));
     ensure!(
         times.iter().all(|at| *at >= DELAY),
-        "somebody was sent away before others could know: {times:.2?}"
+        "a client was disconnected during the drain delay: {times:.2?}"
     );
-    ensure!(thirds.iter().all(|count| *count < clients * 2 / 3), "in the thirds of the time: {thirds:?}");
+    ensure!(thirds.iter().all(|count| *count < clients * 2 / 3), "uneven disconnects per third: {thirds:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_twice_does_not_wait() -> Result<()> {
+async fn a_second_sigterm_skips_the_drain() -> Result<()> {
     let fleet = fleet().await?;
     let client = fleet.connect(0, &fleet.issue("device").await?, "device").await?;
     let asked = Instant::now();
@@ -72,18 +72,18 @@ async fn who_asks_twice_does_not_wait() -> Result<()> {
         node.terminate(ENDS_WITHIN).await
     };
     let (first, second) = tokio::join!(node.terminate(ENDS_WITHIN), again);
-    ensure!(first.or(second)?.success(), "it did not end in order");
+    ensure!(first.or(second)?.success(), "the node did not exit cleanly");
     client.ended().await?;
-    ensure!(asked.elapsed() < DELAY + DURATION, "it took {:?}", asked.elapsed());
+    ensure!(asked.elapsed() < DELAY + DURATION, "the shutdown took {:?}", asked.elapsed());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_waits_for_a_node_that_has_ended_whoever_leads() -> Result<()> {
+async fn fences_do_not_wait_for_an_exited_node_after_a_leader_change() -> Result<()> {
     let settings = vec![("lease", "1s"), ("stale_grace", "5m")];
     let fleet = Fleet::start(Plan { settings, ..Plan::default() }).await?;
     let device = fleet.issue("device").await?;
-    // Followers look once a second who is there.
+    // Followers refresh their list of broker nodes once a second.
     sleep(Duration::from_secs(2)).await;
     fleet.broker_process(0).terminate(ENDS_WITHIN).await?;
     let leader = fleet.leader().await?;
@@ -95,7 +95,7 @@ async fn nobody_waits_for_a_node_that_has_ended_whoever_leads() -> Result<()> {
 
 /// An upgrade may replace replicas and broker nodes at the same time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_ends_while_no_replica_answers_is_no_longer_listed() -> Result<()> {
+async fn a_node_that_exits_while_no_replica_responds_is_no_longer_listed() -> Result<()> {
     let fleet = Fleet::start(Plan { replicas: 1, ..Plan::default() }).await?;
     fleet.replica_process(0).kill().await?;
     let back = async {

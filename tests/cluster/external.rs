@@ -1,4 +1,5 @@
-//! Trusted external authorities: what they signed falls with them, whichever of the two was here first.
+//! Denying an external authority denies the certificates that it signed, whether they were registered before
+//! or after it was trusted.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::Version;
@@ -9,7 +10,7 @@ async fn connect(lab: &Lab, leaf: &Leaf, client_id: &str) -> Result<Option<Clien
     Ok(Client::connect(lab.broker(0), lab.tls(Some(leaf))?, Version::V5, client_id).await?.ok())
 }
 
-/// Registers a leaf, with what else is in the file.
+/// Registers a leaf certificate from a file that contains all of `chain`.
 async fn register(lab: &Lab, device: &str, chain: &[&[u8]]) -> Result<()> {
     let file = format!("{device}.pem");
     std::fs::write(lab.folder().join(&file), revoq_proto::pem::encode_certificates(chain))?;
@@ -23,14 +24,14 @@ async fn trust(lab: &Lab, name: &str, authority: &ExternalAuthority) -> Result<S
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_an_external_authority_signed_falls_with_it() -> Result<()> {
+async fn denying_an_external_authority_denies_its_certificates() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let factory = ExternalAuthority::root("Factory CA")?;
     let line = factory.intermediate("Line 7")?;
     let (before, after, below) = (factory.leaf("m1", 1)?, factory.leaf("m2", 2)?, line.leaf("m3", 1)?);
     let stranger = ExternalAuthority::root("Factory CA")?.leaf("m4", 1)?;
-    // One before the authority is trusted, one after it, one through an intermediate that comes with it, and one of another
-    // authority of that name.
+    // `m1` is registered before the authority is trusted, `m2` afterwards, and `m3` together with its
+    // intermediate. `m4` is from a different authority with the same name.
     register(&lab, "m1", &[&before.chain[0]]).await?;
     register(&lab, "m3", &[&below.chain[0], &line.chain[0]]).await?;
     register(&lab, "m4", &[&stranger.chain[0]]).await?;
@@ -42,17 +43,17 @@ async fn what_an_external_authority_signed_falls_with_it() -> Result<()> {
         for (leaf, who) in
             [(&before, "before"), (&after, "after"), (&below, "below"), (&stranger, "stranger")]
         {
-            ensure!(connect(&lab, leaf, who).await?.is_some(), "{who} is let in before the {change}");
+            ensure!(connect(&lab, leaf, who).await?.is_some(), "{who} is rejected before `{change}`");
         }
         let said = lab.revoqctl_ok(&["authority", change, "factory-a", "--yes", "--wait"]).await?;
         ensure!(said.contains('3') && said.contains("confirmed"), "{said}");
-        early.take().expect("it was let in").ended().await?;
+        early.take().expect("the client was accepted").ended().await?;
         for (leaf, who) in [(&before, "before"), (&after, "after"), (&below, "below")] {
-            ensure!(connect(&lab, leaf, who).await?.is_none(), "{who} is let in after the {change}");
+            ensure!(connect(&lab, leaf, who).await?.is_none(), "{who} is accepted after `{change}`");
         }
         ensure!(
             connect(&lab, &stranger, "stranger").await?.is_some(),
-            "another authority's device is not cut"
+            "another authority's device is rejected"
         );
         if let Some(back) = back {
             lab.revoqctl_ok(&["authority", back, "factory-a", "--wait"]).await?;
@@ -64,15 +65,15 @@ async fn what_an_external_authority_signed_falls_with_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_authority_lets_nobody_in() -> Result<()> {
+async fn certificates_of_a_deleted_authority_are_rejected() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let factory = ExternalAuthority::root("Factory CA")?;
     let leaf = factory.leaf("m1", 1)?;
     register(&lab, "m1", &[&leaf.chain[0]]).await?;
     trust(&lab, "factory-a", &factory).await?;
-    ensure!(connect(&lab, &leaf, "m1").await?.is_some(), "registered");
+    ensure!(connect(&lab, &leaf, "m1").await?.is_some(), "a registered certificate is rejected");
     lab.revoqctl_ok(&["authority", "delete", "factory-a", "--yes", "--wait"]).await?;
-    ensure!(connect(&lab, &leaf, "m1").await?.is_none(), "its authority is deleted");
+    ensure!(connect(&lab, &leaf, "m1").await?.is_none(), "accepted although its authority is deleted");
     lab.cluster.shutdown().await;
     Ok(())
 }

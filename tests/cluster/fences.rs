@@ -1,4 +1,4 @@
-//! What came of a fence can be seen later.
+//! The outcome of a fence can be queried later.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const KEPT_WITHIN: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fence_stays_as_it_was_whoever_leads() -> Result<()> {
+async fn a_completed_fence_survives_a_leader_change() -> Result<()> {
     let fleet = Fleet::start(Plan { replicas: 3, brokers: 2, ..Plan::default() }).await?;
-    // Release 0.1.0 could not keep them: from now on no node of it is let in.
+    // Release 0.1.0 cannot store fences. Creating an API token excludes nodes of that release.
     fleet.revoqctl_ok(&["access", "create", "ci", "--role", "auditor"]).await?;
     for (key, value) in [("lease", "1s"), ("stale_grace", "1s")] {
         fleet.set(key, value).await?;
@@ -29,17 +29,17 @@ async fn a_fence_stays_as_it_was_whoever_leads() -> Result<()> {
     ensure!(of("broker-1") == Some((FenceState::Confirmed, 1)), "{before:#?}");
     ensure!(of("broker-2") == Some((FenceState::Fenced, 0)), "{before:#?}");
 
-    // The leader keeps fences a moment after they are over, several at a time.
+    // The leader stores fences in batches, shortly after they complete.
     tokio::time::sleep(KEPT_WITHIN).await;
     let leader = fleet.leader().await?;
     fleet.replica_process(leader).kill().await?;
-    let next = wait::until("another one leads", PATIENCE, async || {
+    let next = wait::until("another replica leads", PATIENCE, async || {
         Ok(Some(fleet.leader().await?).filter(|next| *next != leader))
     })
     .await?;
-    // The new leader has not seen how it went.
+    // The new leader did not observe the fence.
     let mut after = fleet.fence(next, answer.revision).await?;
-    // Whoever looks tells the time by a clock of his own, to the millisecond.
+    // Each query computes these times from its own clock reading, in milliseconds.
     for (node, was) in after.nodes.iter_mut().zip(&before.nodes) {
         ensure!(node.until_ms.abs_diff(was.until_ms) < 10, "{node:#?} was {was:#?}");
         node.until_ms = was.until_ms;

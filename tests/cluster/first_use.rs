@@ -15,9 +15,9 @@ async fn connect(lab: &Lab, broker: usize, leaf: &Leaf, client_id: &str) -> Resu
     Client::connect(lab.broker(broker), lab.tls(Some(leaf))?, Version::V5, client_id).await
 }
 
-/// Waits until it is let in: a broker node may hear of the rule a moment later.
+/// Retries until the client is accepted, because a broker node may receive a new rule slightly later.
 async fn let_in(lab: &Lab, broker: usize, leaf: &Leaf, client_id: &str) -> Result<Client> {
-    until("it is let in", WITHIN, async || Ok(connect(lab, broker, leaf, client_id).await?.ok())).await
+    until("accepted", WITHIN, async || Ok(connect(lab, broker, leaf, client_id).await?.ok())).await
 }
 
 async fn trust(lab: &Lab, name: &str, authority: &ExternalAuthority, how: &[&str]) -> Result<()> {
@@ -31,29 +31,29 @@ async fn json(lab: &Lab, arguments: &[&str]) -> Result<Value> {
     serde_json::from_str(&shown).context(shown)
 }
 
-/// The cause with which a client is refused, as the operator sees it.
+/// Checks that the client is rejected, and returns the cause that `session refused` reports.
 async fn cause(lab: &Lab, leaf: &Leaf, client_id: &str) -> Result<String> {
     match connect(lab, 0, leaf, client_id).await? {
         Err(Refused::ConnAck(ReasonCode::NotAuthorized)) => {}
         Err(other) => anyhow::bail!("{client_id}: {other:?}"),
-        Ok(_) => anyhow::bail!("{client_id} is let in"),
+        Ok(_) => anyhow::bail!("{client_id} was accepted"),
     }
     let refused = json(lab, &["session", "refused"]).await?;
     let items = refused["items"].as_array().context("a list")?;
-    let mine = items.iter().find(|item| item["client_id"] == client_id).context("it is listed")?;
-    Ok(mine["cause"].as_str().context("a text")?.to_owned())
+    let mine = items.iter().find(|item| item["client_id"] == client_id).context("no such refusal")?;
+    Ok(mine["cause"].as_str().context("the cause is a string")?.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_factorys_devices_come_by_themselves() -> Result<()> {
+async fn devices_are_registered_on_first_use() -> Result<()> {
     let mut lab = Lab::start(1, 2).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     let line = factory.intermediate("Line 7")?;
     let how = ["--registration", "on-first-use", "--device-name", "Pumpe ${cn}", "--label", "site=${dn.L}"];
     trust(&lab, "pumps", &factory, &how).await?;
 
-    // The first certificate of a device, at two broker nodes at once; the second, which joins it; and one through an
-    // intermediate that its client sends.
+    // A device's first certificate is presented to two broker nodes at once. Its second certificate is added
+    // to the same device. A third client sends an intermediate with its certificate.
     let north = |params: &mut CertificateParams| {
         params.distinguished_name.push(DnType::LocalityName, "north");
     };
@@ -70,7 +70,7 @@ async fn a_factorys_devices_come_by_themselves() -> Result<()> {
     ensure!(device["made_by"] == "pumps" && device["certificates"] == 2, "{device:#}");
     ensure!(device["labels"]["site"] == "north", "{device:#}");
 
-    // A broker node that starts anew knows nothing, and asks.
+    // A restarted broker node has an empty cache, and must look the certificate up.
     lab.cluster.stop_broker(0).await;
     lab.cluster.start_broker(0).await?;
     let_in(&lab, 0, &first, "again").await?.ping().await?;
@@ -86,7 +86,7 @@ async fn a_factorys_devices_come_by_themselves() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_no_rule_takes_is_refused_with_its_cause() -> Result<()> {
+async fn certificates_that_match_no_rule_are_rejected_with_a_cause() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     trust(&lab, "pumps", &factory, &["--registration", "on-first-use"]).await?;
@@ -106,13 +106,13 @@ async fn what_no_rule_takes_is_refused_with_its_cause() -> Result<()> {
         let cause = cause(&lab, leaf, client_id).await?;
         ensure!(cause.contains(expected), "{client_id}: {cause}");
     }
-    // This one does not get past the handshake.
+    // An expired certificate fails in the handshake.
     let expired = factory.leaf_with("x", |params| params.not_after = date_time_ymd(2020, 1, 1))?;
-    ensure!(connect(&lab, 0, &expired, "expired").await?.is_err(), "it has expired");
+    ensure!(connect(&lab, 0, &expired, "expired").await?.is_err(), "an expired certificate is accepted");
     let refused = lab.revoqctl_ok(&["session", "refused"]).await?;
     ensure!(refused.contains("expired"), "{refused}");
 
-    // The way out that the operator is told.
+    // The remedy that the cause suggests to the operator.
     std::fs::write(lab.folder().join("taken.pem"), revoq_proto::pem::encode_certificates(&taken.chain))?;
     lab.revoqctl_ok(&["certificate", "register", "taken", "taken.pem"]).await?;
     let_in(&lab, 0, &taken, "taken").await?;
@@ -121,7 +121,7 @@ async fn what_no_rule_takes_is_refused_with_its_cause() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_waits_for_approval_comes_back_by_itself() -> Result<()> {
+async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let factory = ExternalAuthority::root("Pump factory")?;
     trust(&lab, "pumps", &factory, &[]).await?;
@@ -129,20 +129,20 @@ async fn what_waits_for_approval_comes_back_by_itself() -> Result<()> {
     let unknown = cause(&lab, &leaf, "before").await?;
     ensure!(unknown == "certificate not registered", "{unknown}");
     lab.revoqctl_ok(&["authority", "registration", "pumps", "on-approval", "--wait"]).await?;
-    // Each time it comes back, the operator sees what to do.
+    // Each rejected attempt shows the operator the command that approves it.
     let waits = async |client_id| {
         let cause = cause(&lab, &leaf, client_id).await?;
         let rest =
             cause.strip_prefix("waits for approval; `revoqctl ").and_then(|rest| rest.split('`').next());
         Ok(rest.map(str::to_owned))
     };
-    let command = until("the broker node acts by the new rule", WITHIN, async || waits("once").await).await?;
-    ensure!(waits("twice").await? == Some(command.clone()), "it still waits");
+    let command = until("the broker node applies the new rule", WITHIN, async || waits("once").await).await?;
+    ensure!(waits("twice").await? == Some(command.clone()), "the second attempt has a different cause");
     let listed = json(&lab, &["certificate", "list", "--state", "suspended"]).await?;
     ensure!(listed["items"][0]["device"] == "Pumpe 7", "{listed:#}");
     lab.revoqctl_ok(&command.split(' ').collect::<Vec<_>>()).await?;
     let_in(&lab, 0, &leaf, "approved").await?.ping().await?;
-    // All that wait at once.
+    // Approve all pending certificates at once.
     let others = [factory.leaf("Pumpe 8", 2)?, factory.leaf("Pumpe 9", 3)?];
     for leaf in &others {
         let cause = cause(&lab, leaf, "next").await?;

@@ -1,4 +1,4 @@
-//! What devices send, as administrators see it; and what they send to devices.
+//! Administrators follow the messages that devices publish, and publish messages to devices.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use tokio::process::Command;
 const PATIENCE: Duration = Duration::from_secs(20);
 const FOLLOWING: &str = "following the clients of all broker nodes";
 
-/// `revoqctl message follow`, asking replica `n`, with its remarks among the messages.
+/// Starts `revoqctl message follow` against replica `n`, with standard error merged into standard output.
 async fn follow(lab: &Lab, n: usize, arguments: &[&str]) -> Result<Talker> {
     let endpoint = lab.replica(n).to_string();
     let common = ["--output", "json", "--endpoint", &endpoint, "message", "follow"];
@@ -27,7 +27,7 @@ async fn follow(lab: &Lab, n: usize, arguments: &[&str]) -> Result<Talker> {
     Ok(talker)
 }
 
-/// Publishes by mosquitto at broker `n`.
+/// Publishes to broker node `n` with `mosquitto_pub`.
 async fn publish(lab: &Lab, n: usize, device: &Device, arguments: &[&str]) -> Result<()> {
     let (pem, port) = (lab.write_pem(device)?, lab.broker(n).port().to_string());
     let mut command = Command::new("mosquitto_pub");
@@ -39,10 +39,10 @@ async fn publish(lab: &Lab, n: usize, device: &Device, arguments: &[&str]) -> Re
     Ok(())
 }
 
-/// Broker nodes copy nothing any more a few seconds after the last follower has gone.
+/// Waits until no broker node copies messages, which takes a few seconds after the last follower has left.
 async fn nobody_follows(lab: &Lab) -> Result<()> {
     for broker in 0..lab.brokers() {
-        revoq_tests::until("nobody follows", Duration::from_secs(10), || async {
+        revoq_tests::until("no followers are left", Duration::from_secs(10), || async {
             Ok((lab.metric(broker, "revoq_broker_followers", "").await? == 0.0).then_some(()))
         })
         .await?;
@@ -50,7 +50,7 @@ async fn nobody_follows(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Another tenant with a device of that name.
+/// Creates another tenant with a device called `name`.
 async fn neighbour(lab: &Lab, name: &str) -> Result<Device> {
     let tenant = || "acme".to_owned();
     let mut tenants = v1::tenants_client::TenantsClient::new(lab.channel(0)?);
@@ -62,7 +62,7 @@ async fn neighbour(lab: &Lab, name: &str) -> Result<Device> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_is_seen_within_a_second_wherever_it_is_sent_and_asked_for() -> Result<()> {
+async fn a_message_is_shown_within_a_second_through_any_node_and_replica() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     let refused = lab.revoqctl(&["message", "follow", "pump"]).await?;
     ensure!(refused.code == 4 && refused.err.contains("message_access allow"), "off by default: {refused:?}");
@@ -74,7 +74,7 @@ async fn a_value_is_seen_within_a_second_wherever_it_is_sent_and_asked_for() -> 
         followers.push(follow(&lab, replica, &["pump"]).await?);
         followers.push(follow(&lab, replica, &["--filter", "site/+/temp"]).await?);
     }
-    ensure!(lab.metric(0, "revoq_broker_followers", "").await? == 6.0, "each is known to the node");
+    ensure!(lab.metric(0, "revoq_broker_followers", "").await? == 6.0, "expected six followers");
     for broker in 0..2 {
         publish(&lab, broker, &stranger, &["-t", "site/1/temp", "-m", "secret"]).await?;
         publish(&lab, broker, &other, &["-t", "elsewhere", "-m", "secret"]).await?;
@@ -92,14 +92,14 @@ async fn a_value_is_seen_within_a_second_wherever_it_is_sent_and_asked_for() -> 
     }
     lab.set("message_access", "refuse").await?;
     for follower in followers {
-        ensure!(follower.end(PATIENCE).await? == 4, "who followed is cut off");
+        ensure!(follower.end(PATIENCE).await? == 4, "a follower did not exit with code 4");
     }
     nobody_follows(&lab).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// Sends so many messages at QoS 0; how long the broker took for them.
+/// Publishes `messages` messages at QoS 0, and returns how long the broker took to process them.
 async fn flood(client: &mut Client, messages: usize) -> Result<Duration> {
     let packets = vec![message("flood", &"x".repeat(100), None)?; 1_000];
     let begun = Instant::now();
@@ -111,7 +111,7 @@ async fn flood(client: &mut Client, messages: usize) -> Result<Duration> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_slows_nobody_and_each_message_is_shown_or_counted() -> Result<()> {
+async fn following_a_flood_does_not_slow_the_publisher_and_accounts_for_every_message() -> Result<()> {
     const MESSAGES: usize = 50_000;
     const ROUNDS: usize = 5;
     let lab = Lab::start(1, 1).await?;
@@ -132,7 +132,7 @@ async fn a_flood_slows_nobody_and_each_message_is_shown_or_counted() -> Result<(
         let counted = async {
             let end = shown + left_out + MESSAGES as u64;
             while shown + left_out < end {
-                match updates.message().await?.context("it goes on")?.update {
+                match updates.message().await?.context("the stream ended")?.update {
                     Some(v1::follow_update::Update::Message(_)) => shown += 1,
                     Some(v1::follow_update::Update::LeftOut(count)) => left_out += count,
                     _ => {}
@@ -140,7 +140,7 @@ async fn a_flood_slows_nobody_and_each_message_is_shown_or_counted() -> Result<(
             }
             anyhow::Ok(())
         };
-        tokio::time::timeout(PATIENCE, counted).await.context("some are neither shown nor counted")??;
+        tokio::time::timeout(PATIENCE, counted).await.context("some messages are unaccounted for")??;
     }
     println!("{MESSAGES} messages took {alone:?}, and {followed:?} while they were followed");
     ensure!(
@@ -153,7 +153,7 @@ async fn a_flood_slows_nobody_and_each_message_is_shown_or_counted() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_an_administrator_publishes_reaches_clients_of_every_node() -> Result<()> {
+async fn an_administrators_message_reaches_clients_on_every_node() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     lab.set("message_access", "allow").await?;
     lab.set("sessions", "replicated").await?;
@@ -174,26 +174,26 @@ async fn what_an_administrator_publishes_reaches_clients_of_every_node() -> Resu
     }
     let mut late = lab.connect(0, &pump, "late").await?;
     late.subscribe("pump/valve").await?;
-    ensure!(late.next_message().await?.payload == "sesame", "it is retained");
+    ensure!(late.next_message().await?.payload == "sesame", "the message was not retained");
     let unheard = lab.revoqctl_ok(&["message", "publish", "nobody/listens", "x"]).await?;
     ensure!(unheard.contains("nobody subscribes"), "{unheard}");
     let refused = lab.revoqctl(&["message", "publish", "$SYS/broker/version", "9"]).await?;
     ensure!(refused.code == 2, "{refused:?}");
 
     lab.revoqctl_ok(&["message", "publish", "pump/valve", ""]).await?;
-    ensure!(follower.end(PATIENCE).await? == 0, "two were wanted, and have come");
+    ensure!(follower.end(PATIENCE).await? == 0, "the follower did not exit after two messages");
     let audit =
         lab.revoqctl_ok(&["audit", "list", "--all", "--tenant", "default", "--output", "json"]).await?;
     for expected in ["message.follow", "of pump/#", "message.publish", "to pump/valve"] {
         ensure!(audit.contains(expected), "{expected} is not in {audit}");
     }
-    ensure!(!audit.contains("sesame"), "the payload is nobody's business: {audit}");
+    ensure!(!audit.contains("sesame"), "the audit log contains the payload: {audit}");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_follow_and_publish_by_rest_while_replicas_come_and_go() -> Result<()> {
+async fn api_clients_follow_and_publish_over_rest_while_replicas_restart() -> Result<()> {
     let mut lab = Lab::start(3, 1).await?;
     lab.set("message_access", "allow").await?;
     let pump = lab.issue("pump").await?;
@@ -206,7 +206,7 @@ async fn programs_follow_and_publish_by_rest_while_replicas_come_and_go() -> Res
     let mut events = Talker::start(curl.args(["-sSN", "-H", &token, &format!("{url}?device=pump")]))?;
     events.hear("event: nodes", PATIENCE).await?;
     events.hear(r#"data: {"missing":[]}"#, PATIENCE).await?;
-    // The broker node goes to another replica, and is followed there.
+    // The broker node fails over to another replica, and its messages must still arrive.
     for stopped in [0, 2] {
         lab.cluster.stop_replica(stopped).await;
         let mut client = lab.connect(0, &pump, "pump").await?;
@@ -228,7 +228,7 @@ async fn programs_follow_and_publish_by_rest_while_replicas_come_and_go() -> Res
     let arguments = ["-sS", "-H", &token, "-H", "content-type: application/json", "-d", &body, &url];
     let done = revoq_tests::process::run("curl", arguments).await?;
     ensure!(done.out == r#"{"has_subscribers":false}"#, "{done:?}");
-    // The program ends, without a word.
+    // Kill the API client, so that it does not close the stream cleanly.
     drop(events);
     nobody_follows(&lab).await?;
     lab.cluster.shutdown().await;
@@ -260,7 +260,7 @@ async fn withhold_hides_retained_payloads_and_refuse_does_not() -> Result<()> {
     let pump = lab.issue("pump").await?;
     publish(&lab, 0, &pump, &["-t", "state", "-q", "1", "-r", "-m", "secret"]).await?;
     let table = lab.revoqctl_ok(&["retained", "list"]).await?;
-    ensure!(table.contains("secret"), "`refuse` shows it: {table}");
+    ensure!(table.contains("secret"), "`refuse` hides the payload: {table}");
 
     lab.revoqctl_ok(&["setting", "set", "message_access", "withhold", "--wait"]).await?;
     let table = lab.revoqctl_ok(&["retained", "list"]).await?;

@@ -1,4 +1,4 @@
-//! Replicas that are told of each other found one cluster, and let each other in again.
+//! Replicas that are configured with each other's addresses bootstrap one cluster, and can rejoin it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use revoq_proto::v1;
 use revoq_tests::{Fleet, Host, Plan, until};
 
 const SEED: u64 = 7;
-/// A replica that was killed in the middle of its start comes to its end within this.
+/// How long a replica may take to reach a stable state, even if it was killed during startup.
 const SETTLES_WITHIN: Duration = Duration::from_secs(60);
-/// A founding takes about as long, ms.
+/// Roughly how long bootstrapping takes, in milliseconds.
 const FOUNDING_MS: u64 = 1500;
 
 async fn together(brokers: usize) -> Result<Fleet> {
     Fleet::start(Plan { is_told: true, brokers, ..Plan::default() }).await
 }
 
-/// The root of the cluster, as replica `n` shows it.
+/// The cluster's root certificate, as replica `n` reports it.
 async fn root(fleet: &Fleet, n: usize) -> Result<Vec<u8>> {
     let mut client = v1::cluster_client::ClusterClient::new(fleet.channel(n)?);
     Ok(client.root(v1::ClusterRootRequest {}).await?.into_inner().certificate.to_vec())
 }
 
-/// Every replica votes, and shows the same root.
+/// Waits until every replica votes, checks that all have the same root certificate, and returns it.
 async fn one_root(fleet: &Fleet) -> Result<Vec<u8>> {
     fleet.wait_ready().await?;
     let mut roots = BTreeSet::new();
@@ -37,7 +37,7 @@ async fn one_root(fleet: &Fleet) -> Result<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_lost_its_data_is_let_in_again() -> Result<()> {
+async fn a_replica_that_lost_its_data_rejoins() -> Result<()> {
     let fleet = together(1).await?;
     let before = one_root(&fleet).await?;
     let device = fleet.issue("device").await?;
@@ -45,19 +45,19 @@ async fn a_replica_that_lost_its_data_is_let_in_again() -> Result<()> {
         fleet.replica_process(n).kill().await?;
         std::fs::remove_dir_all(fleet.data(n))?;
         fleet.start_replica(n).await?;
-        until("it has joined", SETTLES_WITHIN, || async {
+        until("the replica has joined", SETTLES_WITHIN, || async {
             Ok(fleet.data(n).join("node.toml").exists().then_some(()))
         })
         .await?;
-        ensure!(one_root(&fleet).await? == before, "another cluster was founded");
+        ensure!(one_root(&fleet).await? == before, "a second cluster was bootstrapped");
     }
     fleet.agreed(SETTLES_WITHIN).await?;
     fleet.connect(0, &device, "device").await?.ping().await
 }
 
-/// Administrators' certificates end; the data folder of any replica is the way back in.
+/// When all administrator certificates have expired, any replica's data directory restores access.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_the_data_folder_of_a_replica_is_an_administrator() -> Result<()> {
+async fn a_replicas_data_directory_grants_administrator_access() -> Result<()> {
     let fleet = together(0).await?;
     let folder = fleet.data(1).display().to_string();
     let bundle = fleet
@@ -67,17 +67,17 @@ async fn who_has_the_data_folder_of_a_replica_is_an_administrator() -> Result<()
     std::fs::write(&file, bundle)?;
     let nodes = fleet.revoqctl_ok(&["--context", &file.display().to_string(), "cluster", "nodes"]).await?;
     ensure!(nodes.contains("replica-3"), "{nodes}");
-    // The first certificate of a tenant makes its authority.
+    // Issuing a tenant's first certificate creates its authority.
     fleet.revoqctl_ok(&["tenant", "create", "acme"]).await?;
     fleet.revoqctl_ok(&["--context", &folder, "certificate", "issue", "pump", "--tenant", "acme"]).await?;
     let audit = fleet.revoqctl_ok(&["audit", "list"]).await?;
-    ensure!(audit.contains("replica replica-2"), "who it was stands in the audit log: {audit}");
+    ensure!(audit.contains("replica replica-2"), "the audit log does not name the replica: {audit}");
     Ok(())
 }
 
-/// The node is told at once, or finds out when it is back.
+/// The node learns of its removal immediately or, if it is partitioned, when it reconnects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_was_removed_ends_and_joins_anew() -> Result<()> {
+async fn a_removed_broker_node_exits_and_can_rejoin() -> Result<()> {
     let fleet = together(1).await?;
     let device = fleet.issue("device").await?;
     for is_cut_off in [false, true] {
@@ -87,12 +87,12 @@ async fn a_broker_that_was_removed_ends_and_joins_anew() -> Result<()> {
         }
         let name = Host::Broker(0).to_string();
         let status = fleet.status(0).await?;
-        let node = status.nodes.iter().find(|node| node.name == name).context("it is a member")?.node;
+        let node = status.nodes.iter().find(|node| node.name == name).context("not a member")?.node;
         let mut client = v1::cluster_client::ClusterClient::new(fleet.channel(0)?);
         client.remove_node(v1::RemoveNodeRequest { node }).await?;
         fleet.hosts().heal().await?;
         let ended = fleet.broker_process(0).ended(SETTLES_WITHIN).await?;
-        ensure!(ended.code() == Some(5), "cut off: {is_cut_off}: {ended}");
+        ensure!(ended.code() == Some(5), "partitioned: {is_cut_off}: {ended}");
         fleet.start_broker(0).await?;
         fleet.broker_ready(0, SETTLES_WITHIN).await?;
         fleet.connect(0, &device, "device").await?.ping().await?;
@@ -101,7 +101,7 @@ async fn a_broker_that_was_removed_ends_and_joins_anew() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founding_that_is_killed_comes_to_one_cluster() -> Result<()> {
+async fn an_interrupted_bootstrap_yields_one_cluster() -> Result<()> {
     let rounds = if std::env::var_os("REVOQ_LONG").is_some() { 20 } else { 3 };
     let mut random = StdRng::seed_from_u64(SEED);
     for _ in 0..rounds {
@@ -115,7 +115,8 @@ async fn a_founding_that_is_killed_comes_to_one_cluster() -> Result<()> {
     Ok(())
 }
 
-/// Replicas that are not wanted any more end, and are let in again once they are. A replica that serves alone gets both others at once.
+/// Removed replicas exit, and rejoin once the cluster is resized to include them. A single replica makes both
+/// others voters in one step.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_shrinks_to_one_replica_and_grows_again() -> Result<()> {
     let fleet = together(1).await?;
@@ -138,28 +139,30 @@ async fn a_cluster_shrinks_to_one_replica_and_grows_again() -> Result<()> {
         fleet.start_replica(n).await?;
     }
     fleet.revoqctl_ok(&["device", "suspend", "device"]).await?;
-    ensure!(fleet.connect(0, &device, "device").await.is_err(), "its only replica does what all did");
+    ensure!(fleet.connect(0, &device, "device").await.is_err(), "the suspension had no effect");
     let nodes = fleet.status(0).await?.nodes;
     let replicas = nodes.iter().filter(|node| node.kind == i32::from(v1::NodeKind::Replica));
-    ensure!(replicas.count() == 1, "they are not back by themselves");
+    ensure!(replicas.count() == 1, "the removed replicas rejoined without a resize");
 
     let before = fleet.replica_process(0).log_length();
     fleet.revoqctl_ok(&["cluster", "resize", &all.join(",")]).await?;
-    ensure!(one_root(&fleet).await? == root_before, "another cluster was founded");
-    // A replica is ready when it votes. What the list of nodes shows of one that is being added does not tell whether it does.
+    ensure!(one_root(&fleet).await? == root_before, "a second cluster was bootstrapped");
+    // A replica is ready when it votes. The node list does not show whether a joining replica votes yet, so
+    // check the log.
     let log = fleet.replica_process(0).log_since(before);
     let votes: Vec<&str> = log.lines().filter(|line| line.contains("they vote")).collect();
     let is_of_both = |line: &&str| line.matches(":9440").count() == 2;
-    ensure!(!votes.is_empty() && votes.iter().all(is_of_both), "of two neither may fail: {votes:?}");
+    ensure!(!votes.is_empty() && votes.iter().all(is_of_both), "expected one promotion of both: {votes:?}");
     fleet.agreed(SETTLES_WITHIN).await?;
-    ensure!(fleet.connect(0, &device, "device").await.is_err(), "the suspension holds");
+    ensure!(fleet.connect(0, &device, "device").await.is_err(), "the suspension was lost");
     fleet.revoqctl_ok(&["device", "reactivate", "device"]).await?;
     fleet.connect(0, &device, "device").await?.ping().await
 }
 
-/// The way on after a majority was lost. A lost replica that is back after all joins anew, with or without its data.
+/// Recovery from the loss of a majority. A lost replica that returns joins as a new member, with or without
+/// its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_surviving_replica_goes_on_alone() -> Result<()> {
+async fn one_surviving_replica_can_continue_alone() -> Result<()> {
     let fleet = together(1).await?;
     let root_before = one_root(&fleet).await?;
     let (device, lost) = (fleet.issue("device").await?, fleet.issue("lost").await?);
@@ -177,7 +180,7 @@ async fn one_surviving_replica_goes_on_alone() -> Result<()> {
     fleet.revoqctl_ok(&restore).await?;
     fleet.replica_process(2).ended(SETTLES_WITHIN).await?;
     fleet.start_replica(2).await?;
-    until("it serves alone", SETTLES_WITHIN, || async { Ok(fleet.replica_ready(2).await.then_some(())) })
+    until("survivor is ready", SETTLES_WITHIN, || async { Ok(fleet.replica_ready(2).await.then_some(())) })
         .await?;
     let issued = fleet.revoqctl(&["--context", &folder, "device", "suspend", "device"]).await?;
     ensure!(issued.code == 0, "{issued:?}");
@@ -185,14 +188,14 @@ async fn one_surviving_replica_goes_on_alone() -> Result<()> {
     for n in [0, 1] {
         fleet.start_replica(n).await?;
     }
-    // This one still had its data, and has heard that they count no more.
+    // This replica still has its old data, and exits when it learns that the data is obsolete.
     let ended = fleet.replica_process(0).ended(SETTLES_WITHIN).await?;
     ensure!(ended.code() == Some(5), "{ended}");
     fleet.start_replica(0).await?;
-    ensure!(one_root(&fleet).await? == root_before, "another cluster was founded");
+    ensure!(one_root(&fleet).await? == root_before, "a second cluster was bootstrapped");
     fleet.agreed(SETTLES_WITHIN).await?;
     fleet.revoqctl_ok(&["--context", &folder, "device", "reactivate", "device"]).await?;
     fleet.connect(0, &device, "device").await?.ping().await?;
-    ensure!(fleet.connect(0, &lost, "lost").await.is_err(), "what was suspended before stays so");
+    ensure!(fleet.connect(0, &lost, "lost").await.is_err(), "the earlier suspension was lost");
     Ok(())
 }

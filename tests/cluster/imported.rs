@@ -1,4 +1,4 @@
-//! Passwords that come from another broker's file: what their clients may do, and what not.
+//! Passwords imported from another broker's password file work in CONNECT, but not with SCRAM.
 
 use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
@@ -10,7 +10,7 @@ use revoq_tests::scram::{self, Scram};
 use revoq_tests::transports::open;
 use revoq_tests::{Client, Lab, Refused};
 
-/// Usernames, with what `mosquitto_passwd` is to make of their passwords.
+/// Usernames, each with the hash that `mosquitto_passwd` uses for its password.
 const HASHES: [(&str, &str); 2] = [("old", "sha512"), ("new", "sha512-pbkdf2")];
 
 async fn log_in(
@@ -24,7 +24,7 @@ async fn log_in(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn devices_of_mosquitto_keep_their_passwords() -> Result<()> {
+async fn imported_mosquitto_passwords_keep_working() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let file = lab.folder().join("mosquitto").display().to_string();
@@ -46,7 +46,7 @@ async fn devices_of_mosquitto_keep_their_passwords() -> Result<()> {
             let is_known = sessions.iter().any(|session| session.device == username);
             ensure!(is_known, "{hash}, {version}: {sessions:?}");
         }
-        // That takes the password itself, which nobody has told.
+        // A SCRAM verifier is derived from the plaintext password, which the import does not have.
         let stream = open(ListenerKind::Tls, lab.broker(0), lab.tls(None)?).await?;
         let mut raw = Raw::new(stream, Version::V5);
         let connect = Connect::new(Version::V5, "scram".parse()?);

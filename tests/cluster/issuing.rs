@@ -1,4 +1,4 @@
-//! The first certificates of a tenant, and what `revoqctl` says of them.
+//! Issuing a tenant's first certificates, and how `revoqctl` reports them.
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::Lab;
@@ -12,7 +12,7 @@ async fn json(lab: &Lab, arguments: &[&str]) -> Result<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_certificate_makes_the_authority() -> Result<()> {
+async fn the_first_certificate_creates_the_authority() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     for tenant in ["acme", "race"] {
         lab.revoqctl_ok(&["tenant", "create", tenant]).await?;
@@ -31,7 +31,7 @@ async fn the_first_certificate_makes_the_authority() -> Result<()> {
     let authorities = json(&lab, &["authority", "list", "--tenant", "race"]).await?;
     ensure!(authorities["items"].as_array().map(Vec::len) == Some(1), "{authorities:#}");
 
-    // One that is suspended is no reason to make another.
+    // A suspended authority is not replaced by a new one.
     lab.revoqctl_ok(&["authority", "suspend", "devices", "--tenant", "race"]).await?;
     let refused = lab.revoqctl(&["certificate", "issue", "e", "--tenant", "race", "--out", "e"]).await?;
     ensure!(refused.code == 4 && !lab.folder().join("e").exists(), "{refused:?}");
@@ -40,7 +40,7 @@ async fn the_first_certificate_makes_the_authority() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_ends_with_its_authority() -> Result<()> {
+async fn a_certificate_does_not_outlive_its_authority() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     lab.revoqctl_ok(&["authority", "create", "short", "--ttl", "30d"]).await?;
     let issue = ["certificate", "issue", "pump", "--authority", "short", "--ttl"];
@@ -54,7 +54,7 @@ async fn a_certificate_ends_with_its_authority() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_show_what_brokers_see() -> Result<()> {
+async fn lists_show_the_effective_state() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     lab.revoqctl_ok(&["certificate", "issue", "pump", "--out", "pump"]).await?;
     std::fs::write(lab.folder().join("password"), "pencil")?;
@@ -68,7 +68,7 @@ async fn lists_show_what_brokers_see() -> Result<()> {
         let listed = lab.revoqctl_ok(&[kind, "list"]).await?;
         ensure!(listed.contains("suspended") && listed.contains("device default/pump"), "{listed}");
         let item = json(&lab, &[kind, "list"]).await?["items"][0].clone();
-        // Programs go on reading its own state there.
+        // For compatibility with scripts, `state` remains the credential's own state.
         ensure!(item["state"] == "inactive" && item["effective_state"] == "suspended", "{item:#}");
     }
     let shown = lab.revoqctl_ok(&["certificate", "show", "pump/cert.pem"]).await?;
@@ -77,9 +77,9 @@ async fn lists_show_what_brokers_see() -> Result<()> {
     Ok(())
 }
 
-/// As Windows makes them: what the administrator gives instead need not be readable.
+/// A CSR as Windows creates it. Names that the administrator overrides need not be parseable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_that_are_replaced_do_not_matter() -> Result<()> {
+async fn overridden_names_in_a_csr_are_ignored() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     let principal = "subjectAltName=otherName:1.3.6.1.4.1.311.20.2.3;UTF8:pump@example.com";
     let config = "[req]\ndistinguished_name=name\nstring_mask=nombstr\nprompt=no\n[name]\nCN=Pump & Co\n";

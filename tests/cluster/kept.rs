@@ -1,4 +1,4 @@
-//! Sessions that outlive their connections, and what a suspension or a revocation makes of them.
+//! Persistent sessions, and how a suspension or revocation affects them.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Connects for a session that lasts; Session Present.
+/// Connects with a persistent session. Returns the client and the Session Present flag.
 pub(super) async fn lasting(lab: &Lab, device: &Device) -> Result<(Client, bool)> {
     let mut connect = Connect::new(Version::V5, "lasting".parse()?);
     (connect.clean_start, connect.properties.session_expiry_s) = (false, Some(3600));
@@ -29,11 +29,11 @@ async fn payload(client: &mut Client) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_suspended_device_finds_its_session_again_and_a_revoked_one_does_not() -> Result<()> {
+async fn a_persistent_session_survives_suspension_but_not_revocation() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
     let (mut client, present) = lasting(&lab, &device).await?;
-    ensure!(!present, "a session from nowhere");
+    ensure!(!present, "Session Present is set on the first connection");
     client.subscribe_at("commands", QoS::ExactlyOnce).await?;
     lab.change(0, Transition::Suspend, device.selector()).await?;
     client.ended().await?;
@@ -41,23 +41,23 @@ async fn a_suspended_device_finds_its_session_again_and_a_revoked_one_does_not()
     publisher.publish_acknowledged("commands", "open").await?;
     lab.change(0, Transition::Reactivate, device.selector()).await?;
     let (mut client, present) = lasting(&lab, &device).await?;
-    ensure!(present && payload(&mut client).await? == "open", "lost");
-    // The same client id does not make another device the owner.
+    ensure!(present && payload(&mut client).await? == "open", "the session or its message was lost");
+    // Another device cannot take the session by using the same client id.
     let (thief, present) = lasting(&lab, &other).await?;
     ensure!(!present, "another device got the session");
     drop(thief);
     lab.change(0, Transition::Revoke, other.selector()).await?;
     let gone = || async { Ok((lab.metric(0, "revoq_broker_sessions_away", "").await? == 0.0).then_some(())) };
-    revoq_tests::until("no session of a revoked device", PATIENCE, gone).await?;
+    revoq_tests::until("the revoked device's session is gone", PATIENCE, gone).await?;
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mosquitto_gets_what_came_while_it_was_away() -> Result<()> {
+async fn mosquitto_receives_messages_queued_while_it_was_offline() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
-    // Nodes count the sessions that they keep themselves.
+    // The metric below counts only the sessions that a broker node stores itself.
     lab.set("sessions", "node").await?;
     let root = lab.folder().join("root.pem");
     std::fs::write(&root, &lab.bundle().authority)?;
@@ -81,7 +81,7 @@ async fn mosquitto_gets_what_came_while_it_was_away() -> Result<()> {
         drop(first);
         let away =
             || async { Ok((lab.metric(0, "revoq_broker_sessions_away", "").await? == 1.0).then_some(())) };
-        revoq_tests::until("a session without its client", PATIENCE, away).await.context(version)?;
+        revoq_tests::until("the session is offline", PATIENCE, away).await.context(version)?;
         for qos in ["1", "2"] {
             let mut publisher = Command::new("mosquitto_pub");
             publisher.args(common(version)).args(["-q", qos, "-t", "news/1", "-m", qos]);
@@ -92,14 +92,14 @@ async fn mosquitto_gets_what_came_while_it_was_away() -> Result<()> {
         second.args(&lasting).args(["-C", "2", "-W", "20"]);
         let done = run_with(&mut second).await?;
         ensure!(done.out == "1\n2\n", "{version}: {done:?}");
-        // A clean session ends it.
+        // Connecting with a clean session discards the persistent one.
         let mut clean = Command::new("mosquitto_pub");
         clean.args(common(version)).args(["-i", "lasting", "-t", "x", "-m", "x"]);
         let done = run_with(&mut clean).await?;
         ensure!(done.code == 0, "{version}: {done:?}");
         let none =
             || async { Ok((lab.metric(0, "revoq_broker_sessions_away", "").await? == 0.0).then_some(())) };
-        revoq_tests::until("no session", PATIENCE, none).await.context(version)?;
+        revoq_tests::until("the session is gone", PATIENCE, none).await.context(version)?;
     }
     lab.cluster.shutdown().await;
     Ok(())

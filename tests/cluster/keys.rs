@@ -1,4 +1,4 @@
-//! Keys of every kind: a certificate is registered exactly where a device can connect with it.
+//! Key types: a certificate can be registered if and only if a device can connect with its key.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use revoq_tests::process::run_with;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
-/// What `openssl req` makes, and whether it is taken.
+/// The name of each key type, its arguments for `openssl req -newkey`, and whether it is supported.
 const KINDS: [(&str, &[&str], bool); 12] = [
     ("RSA of 2048 bits", &["rsa:2048"], true),
     ("P-256", &["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], true),
@@ -25,17 +25,17 @@ const KINDS: [(&str, &[&str], bool); 12] = [
     ("Ed448", &["ed448"], false),
 ];
 
-/// CONNECT of MQTT 5.0 with the client id `k`.
+/// An MQTT 5.0 CONNECT packet with the client id `k`.
 const CONNECT: [u8; 16] = [0x10, 14, 0, 4, b'M', b'Q', b'T', b'T', 5, 2, 0, 60, 0, 0, 1, b'k'];
 const CONNACK: u8 = 0x20;
 const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// The reason code of CONNACK; `None` where the handshake or the broker ended it before that.
+/// Returns the CONNACK reason code, or `None` if the connection was closed before CONNACK.
 async fn connect(lab: &Lab, version: &str) -> Result<Option<u8>> {
     let address = lab.broker(0).to_string();
     let mut client = Command::new("openssl")
         .args(["s_client", "-quiet", "-connect", &address, "-cert", "x.pem", "-key", "x.key", version])
-        // So that the client itself does not mind.
+        // Prevent OpenSSL itself from rejecting weak keys.
         .args(["-cipher", "DEFAULT@SECLEVEL=0"])
         .current_dir(lab.folder())
         .stdin(Stdio::piped())
@@ -43,13 +43,13 @@ async fn connect(lab: &Lab, version: &str) -> Result<Option<u8>> {
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()?;
-    let mut input = client.stdin.take().context("it is piped")?;
-    let mut output = client.stdout.take().context("it is piped")?;
-    // The client may be gone already.
+    let mut input = client.stdin.take().context("stdin is piped")?;
+    let mut output = client.stdout.take().context("stdout is piped")?;
+    // The client may have exited already.
     let _ = input.write_all(&CONNECT).await;
     let mut answer = [0; 4];
     let read = tokio::time::timeout(ANSWERS_WITHIN, output.read_exact(&mut answer)).await;
-    let is_answered = read.context("neither an answer nor an end")?.is_ok();
+    let is_answered = read.context("the broker neither responded nor closed the connection")?.is_ok();
     Ok((is_answered && answer[0] == CONNACK).then_some(answer[3]))
 }
 

@@ -1,4 +1,5 @@
-//! A registered certificate is judged by itself, whatever its client sends beside it, and `certificate explain` agrees.
+//! A registered certificate is evaluated on its own, regardless of the chain that the client sends with it.
+//! `certificate explain` reaches the same verdict.
 
 use anyhow::{Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
@@ -6,7 +7,7 @@ use revoq_mqtt::Version;
 use revoq_tests::{Client, Lab, Leaf};
 use rustls::pki_types::PrivateKeyDer;
 
-/// Valid from and to the first of January of these years.
+/// Certificate parameters that are valid from January 1 of the first year to January 1 of the second.
 fn parameters(name: &str, years: [i32; 2]) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, name);
@@ -14,7 +15,7 @@ fn parameters(name: &str, years: [i32; 2]) -> CertificateParams {
     parameters
 }
 
-/// A leaf, with the intermediate that signed it and has expired.
+/// A leaf certificate, with the expired intermediate that signed it.
 fn device(name: &str, years: [i32; 2]) -> Result<Leaf> {
     let mut above = parameters("Line 7", [2001, 2002]);
     above.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -31,7 +32,7 @@ async fn is_let_in(lab: &Lab, leaf: &Leaf) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn explain_and_the_handshake_give_one_answer_at_any_time() -> Result<()> {
+async fn explain_and_the_handshake_always_agree() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let devices = [("good", [2020, 2999], true), ("early", [2999, 3000], false)];
     let mut known = Vec::new();
@@ -45,12 +46,12 @@ async fn explain_and_the_handshake_give_one_answer_at_any_time() -> Result<()> {
         for (name, leaves, is_good) in &known {
             for leaf in leaves {
                 let sent = leaf.chain.len();
-                ensure!(is_let_in(&lab, leaf).await? == *is_good, "{name}, who sends {sent} certificates");
+                ensure!(is_let_in(&lab, leaf).await? == *is_good, "{name} with a chain of {sent}");
             }
             let explained = lab.revoqctl_ok(&["certificate", "explain", "--device", name]).await?;
             ensure!(explained.contains("would be let in") == *is_good, "{explained}");
         }
-        // What brokers remember of leaves is void now.
+        // A new authority invalidates the broker nodes' cache of leaf certificates.
         lab.create_authority(authority).await?;
     }
     lab.cluster.shutdown().await;

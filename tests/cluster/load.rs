@@ -1,10 +1,11 @@
-//! The load generator itself: what it counts must add up. Small here; the figures come from a release build.
+//! Checks that the load generator's counts are consistent. These runs are small; benchmark figures come from
+//! a release build.
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::process::{binary, run};
 use serde_json::Value;
 
-/// Runs `revoq-bench` and gives the runs of its line of JSON.
+/// Runs `revoq-bench`, and returns the `runs` array from its last line of output.
 async fn bench(command: &str, arguments: &[&str]) -> Result<Vec<Value>> {
     let done = run(binary("revoq-bench")?, [&[command, "--runs", "1"], arguments].concat()).await?;
     ensure!(done.code == 0, "{done:?}");
@@ -18,7 +19,7 @@ fn long() -> bool {
 }
 
 #[tokio::test]
-async fn suspensions_one_after_the_other_cut_what_they_name_and_nothing_else() -> Result<()> {
+async fn consecutive_suspensions_cut_exactly_their_own_sessions() -> Result<()> {
     let (sessions, certificates) = if long() { ("2000", "1000") } else { ("60", "20") };
     let arguments = ["--sessions", sessions, "--certificates", certificates, "--suspensions", certificates];
     for run in bench("revoke", &arguments).await? {
@@ -31,7 +32,7 @@ async fn suspensions_one_after_the_other_cut_what_they_name_and_nothing_else() -
 }
 
 #[tokio::test]
-async fn an_authority_with_all_its_sessions_goes_at_once_and_no_other_message_is_lost() -> Result<()> {
+async fn denying_an_authority_cuts_all_its_sessions_and_loses_no_other_message() -> Result<()> {
     let (sessions, certificates) = if long() { ("9000", "1000") } else { ("300", "30") };
     let arguments =
         ["--scenario", "authority", "--sessions", sessions, "--certificates", certificates, "--flows", "5"];
@@ -43,13 +44,13 @@ async fn an_authority_with_all_its_sessions_goes_at_once_and_no_other_message_is
     Ok(())
 }
 
-/// No watcher missed an event, had one twice, or lost its lease.
+/// Whether no watcher missed or repeated an event, lost its lease, failed or needed a snapshot.
 fn complete(reach: &Value) -> bool {
     ["missed", "repeated", "lapsed", "failed", "snapshots"].into_iter().all(|figure| reach[figure] == 0)
 }
 
 #[tokio::test]
-async fn each_watcher_sees_each_revision_once_whatever_others_do_and_resumes_by_revision() -> Result<()> {
+async fn each_watcher_sees_each_revision_once_despite_slow_watchers_and_resumes_by_revision() -> Result<()> {
     let (watchers, slow, events) = if long() { (1_000, 100, 1_000) } else { (60, 6, 100) };
     let text = |number: u64| number.to_string();
     let (all, some, each) = (text(watchers), text(slow), text(events));
@@ -69,10 +70,10 @@ async fn each_watcher_sees_each_revision_once_whatever_others_do_and_resumes_by_
     for run in bench("watch", &arguments).await? {
         ensure!(complete(&run["steady"]) && complete(&run["beside_slow"]), "{run:#}");
         ensure!(run["steady"]["commit_to_fence"]["count"] == events, "{run:#}");
-        ensure!(run["connect"]["by_snapshot"] == watchers, "they have nothing yet: {run:#}");
+        ensure!(run["connect"]["by_snapshot"] == watchers, "new watchers need a snapshot: {run:#}");
         let reconnect = &run["reconnect"];
         ensure!(reconnect["by_revision"] == watchers && reconnect["by_snapshot"] == 0, "{run:#}");
-        // Every replica gets its share, also of those that lost another one.
+        // Watchers spread evenly across the replicas, also when they reconnect.
         for gathering in ["connect", "reconnect"] {
             let spread = run[gathering]["spread"].as_array().context("a list")?;
             let shares: Vec<u64> = spread.iter().filter_map(Value::as_u64).collect();
@@ -80,7 +81,7 @@ async fn each_watcher_sees_each_revision_once_whatever_others_do_and_resumes_by_
         }
         let failover = &run["failover"];
         ensure!(failover["by_snapshot"] == 0 && failover["by_revision"].as_u64() > Some(0), "{run:#}");
-        // Of a small crowd much is what the allocator rounds up to.
+        // With few watchers, allocator overhead dominates the memory per watcher.
         let kib_max = if long() { 64.0 } else { 512.0 };
         for moment in ["connected_kib", "steady_kib", "beside_slow_kib", "end_kib"] {
             ensure!(run["memory"][moment].as_f64() < Some(kib_max), "{run:#}");
@@ -90,7 +91,7 @@ async fn each_watcher_sees_each_revision_once_whatever_others_do_and_resumes_by_
 }
 
 #[tokio::test]
-async fn a_broker_is_ready_soon_beside_many_certificates_and_holds_the_denied_alone() -> Result<()> {
+async fn a_broker_starts_quickly_with_many_certificates_and_loads_only_the_denied_ones() -> Result<()> {
     let (certificates, denied, replicas) =
         if long() { ("1000000", "10000", "3") } else { ("20000", "2000", "1") };
     let arguments = ["--certificates", certificates, "--denied", denied, "--replicas", replicas];

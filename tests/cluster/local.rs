@@ -34,7 +34,7 @@ fn command(directory: &Path, arguments: &[&str]) -> Result<Command> {
 }
 
 impl Local {
-    /// Starts it in the working directory `directory`.
+    /// Starts `revoq-local` in the working directory `directory`.
     pub(crate) fn start(directory: &Path, arguments: &[&str]) -> Result<Local> {
         File::create(directory.join("ready"))?;
         let mut command = command(directory, arguments)?;
@@ -72,7 +72,7 @@ impl Local {
     /// Sends SIGTERM, expects exit code 0, and returns the log.
     pub(crate) async fn stop(mut self) -> Result<String> {
         let pid = self.child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        kill_process(pid.context("it is running")?, Signal::TERM)?;
+        kill_process(pid.context("revoq-local is running")?, Signal::TERM)?;
         let status = tokio::time::timeout(WITHIN, self.child.wait()).await.with_context(|| self.log())??;
         ensure!(status.success(), "{status}: {}", self.log());
         Ok(self.log())

@@ -1,4 +1,5 @@
-//! Who gets in with what it shows: username and password of CONNECT, tokens and certificates, by every setting.
+//! Which clients are accepted: usernames, passwords, tokens and certificates under every combination of
+//! settings.
 
 use std::time::Duration;
 
@@ -21,29 +22,30 @@ const SUSPENDED_TOKEN: &str = "pump-token-2";
 const REVOKED_TOKEN: &str = "pump-token-3";
 const EXPIRED_TOKEN: &str = "pump-token-4";
 
-/// What ends during a test holds for so long. Nobody is to use it before.
+/// The lifetime of the credentials that expire during the test. They are used only after they have expired.
 const SHORT_MS: u64 = 5_000;
 const ENDS_WITHIN: Duration = Duration::from_secs(30);
 
-/// Stands for a username of the pump with the password `pencil`, of which no more than a few are used for wrong ones.
+/// A placeholder for one of `GUESSED_COUNT` usernames of the pump, all with the password `pencil`. Wrong
+/// passwords are spread across them, so that each username sees only a few failed attempts.
 const GUESSED: &str = "guessed";
 const GUESSED_COUNT: usize = 24;
 
-/// What becomes of a client.
+/// The outcome of a connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Answer {
     In,
-    /// 4, or 0x86.
+    /// CONNACK code 4, or 0x86 in MQTT 5.0.
     BadLogin,
-    /// 5, or 0x87.
+    /// CONNACK code 5, or 0x87 in MQTT 5.0.
     NotAuthorized,
-    /// The handshake fails.
+    /// The TLS handshake fails.
     Alert,
 }
 
 use Answer::{Alert, BadLogin, In, NotAuthorized};
 
-/// What a client shows.
+/// The credentials that a client presents.
 struct Shown {
     certificate: Option<&'static str>,
     username: Option<&'static str>,
@@ -59,7 +61,7 @@ const fn shown(
 }
 
 impl Shown {
-    /// A password without a username came with MQTT 5.0.
+    /// Only MQTT 5.0 allows a password without a username.
     fn is_of(&self, version: Version) -> bool {
         self.username.is_some() || self.password.is_none() || version.is_v5()
     }
@@ -67,10 +69,11 @@ impl Shown {
 
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 
-/// `anonymous`, in this order in each group of three answers below.
+/// The values of the `anonymous` setting, in the order of each group of three outcomes in `TABLE`.
 const ANONYMOUS: [&str; 3] = ["refuse", "allow", "unchecked"];
 
-/// Each with the answers for `client_certificate` = `off` (where nobody sees a certificate), `optional` and `required`.
+/// Credentials and their expected outcomes, with one group each for `client_certificate` = `off` (no
+/// certificate is requested), `optional` and `required`.
 #[rustfmt::skip]
 const TABLE: &[(Shown, [[Answer; 3]; 3])] = &[
     (shown(None, None, None),
@@ -125,9 +128,9 @@ const TABLE: &[(Shown, [[Answer; 3]; 3])] = &[
 /// Certificates, by the names in the table.
 type Leaves = Vec<(&'static str, Leaf)>;
 
-/// What ends at that time has ended when this returns.
+/// Waits until the wall clock has passed `end_ms`.
 async fn has_passed(end_ms: u64) -> Result<()> {
-    until("it ends", ENDS_WITHIN, async || Ok((now_ms()? > end_ms).then_some(()))).await
+    until("the credential expires", ENDS_WITHIN, async || Ok((now_ms()? > end_ms).then_some(()))).await
 }
 
 async fn certificates(lab: &Lab) -> Result<Leaves> {
@@ -164,7 +167,8 @@ async fn passwords_and_tokens(lab: &Lab) -> Result<()> {
     has_passed(expired.not_after_ms).await
 }
 
-/// Where a password is guessed, that is the `guess`th time.
+/// Attempts one connection. `guess` counts the guessed passwords so far, and selects the username for the
+/// next.
 async fn attempt(
     lab: &Lab,
     leaves: &Leaves,
@@ -173,7 +177,7 @@ async fn attempt(
     guess: usize,
 ) -> Result<Answer> {
     let leaf = shown.certificate.map(|name| {
-        let (_, leaf) = leaves.iter().find(|(of, _)| *of == name).expect("there is one of that name");
+        let (_, leaf) = leaves.iter().find(|(of, _)| *of == name).expect("a known certificate name");
         leaf
     });
     let Ok(stream) = open(ListenerKind::Tls, lab.broker(0), lab.tls(leaf)?).await else { return Ok(Alert) };
@@ -185,7 +189,7 @@ async fn attempt(
     });
     connect.username = username.map(|username| username.parse()).transpose()?;
     connect.password = shown.password.map(|password| Bytes::from_static(password.as_bytes()));
-    // In TLS 1.3 the alert comes after the client's part of the handshake.
+    // In TLS 1.3, the alert arrives after the client has finished its part of the handshake.
     if raw.send_packet(&Packet::Connect(Box::new(connect))).await.is_err() {
         return Ok(Alert);
     }
@@ -200,7 +204,7 @@ async fn attempt(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_setting_and_whatever_is_shown() -> Result<()> {
+async fn every_combination_of_settings_and_credentials_has_the_expected_outcome() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let (leaves, ()) = tokio::try_join!(certificates(&lab), passwords_and_tokens(&lab))?;
     let (mut wrong, mut guesses) = (Vec::new(), 0);
@@ -230,24 +234,24 @@ async fn every_setting_and_whatever_is_shown() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_opens_the_door_is_told_so() -> Result<()> {
+async fn allowing_anonymous_clients_causes_a_warning() -> Result<()> {
     let fleet = Fleet::start(Plan { replicas: 1, brokers: 0, ..Plan::default() }).await?;
     let status = async || fleet.revoqctl_ok(&["cluster", "status"]).await;
     ensure!(status().await?.contains("revoqctl policy apply own-topics"), "{}", status().await?);
     fleet.revoqctl_ok(&["policy", "apply", "own-topics"]).await?;
-    ensure!(!status().await?.contains("warning"), "nothing is open");
+    ensure!(!status().await?.contains("warning"), "unexpected warning");
     let opened = fleet.revoqctl(&["setting", "set", "client_certificate", "optional"]).await?;
     ensure!(opened.err.contains("revoqctl setting set anonymous refuse"), "{opened:?}");
     ensure!(status().await?.contains("whoever shows no credential is let in"), "{}", status().await?);
     let closed = fleet.revoqctl(&["setting", "set", "anonymous", "refuse"]).await?;
     ensure!(closed.code == 0 && !closed.err.contains("Warning"), "{closed:?}");
-    ensure!(!status().await?.contains("warning"), "closed");
+    ensure!(!status().await?.contains("warning"), "the warning remains");
     Ok(())
 }
 
-/// Before its first topic has told who it is, a client is nobody; then it is what the token says.
+/// A client has no session until its first topic. The token in that topic then determines its identity.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_topic_tells_who_a_client_is() -> Result<()> {
+async fn the_first_topic_identifies_a_client() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     lab.create_token("pump", PUMPS_TOKEN).await?;
@@ -270,7 +274,7 @@ async fn the_first_topic_tells_who_a_client_is() -> Result<()> {
         anyhow::Ok(raw)
     };
     let mut pump = greeted(Version::V5, "").await?;
-    ensure!(lab.sessions().await?.total == 0, "it is nobody yet");
+    ensure!(lab.sessions().await?.total == 0, "an unidentified client has a session");
     pump.subscribe_at(&format!("kp1/v1/dcx/{PUMPS_TOKEN}/status"), QoS::AtMostOnce).await?;
     pump.subscribe_at("will", QoS::AtMostOnce).await?;
     let sessions = lab.sessions().await?.sessions;
@@ -288,7 +292,7 @@ async fn the_first_topic_tells_who_a_client_is() -> Result<()> {
         nobody.ended().await?;
     }
     greeted(Version::V5, "nobody").await?.drop_connection().await;
-    // Of wills there is only that of a client that was somebody.
+    // Only the will of an identified client is published.
     let mut known = greeted(Version::V311, "known").await?;
     known.send_packet(&message(&format!("kp1/v1/dcx/{PUMPS_TOKEN}/status"), "hello", None)?).await?;
     pump.take("hello").await?;

@@ -1,4 +1,4 @@
-//! Tests of a whole cluster: real TLS, sockets, RocksDB, and clients that we did not write.
+//! Tests of a whole cluster, with real TLS, sockets, RocksDB and third-party clients.
 
 mod backup;
 mod bad_input;

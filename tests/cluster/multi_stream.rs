@@ -1,4 +1,5 @@
-//! What holds for a connection holds for each stream of MQTT over QUIC with several: broker processes, and quinn's client.
+//! In multi-stream MQTT over QUIC, the guarantees for a connection apply to each of its streams. These tests
+//! use broker processes and a quinn client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,10 @@ use revoq_tests::{Client, End, Fleet, Plan, until};
 use rustls::ClientConfig;
 use tokio::time::{sleep, timeout};
 
-/// Of each client.
+/// The number of data streams per client.
 const STREAMS: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What is under way after a cut is there within this, or never comes.
+/// How long to wait for messages that were in flight at the time of a cut.
 const QUIET: Duration = Duration::from_millis(700);
 
 async fn fleet(brokers: usize) -> Result<Fleet> {
@@ -43,7 +44,7 @@ impl Session {
         let address = fleet.broker_at(broker, ListenerKind::Quic);
         let client = MultiStream::connect(address, tls, Version::V5, name).await?;
         let mut client = client.map_err(|refused| anyhow::anyhow!("{name} is refused: {refused:?}"))?;
-        // Tickets come after the handshake: they are there once an answer was read.
+        // Session tickets follow the handshake, so they have arrived once a response has been read.
         client.control.ping().await?;
         let mut streams = Vec::new();
         for number in 0..STREAMS {
@@ -54,7 +55,7 @@ impl Session {
         Ok(Session { client, streams })
     }
 
-    /// Every stream takes and gives.
+    /// Checks that every stream can publish and receive.
     async fn is_served(&mut self) -> Result<()> {
         for (number, stream) in self.streams.iter_mut().enumerate() {
             stream.send(&message(&format!("down/{number}"), "own", None)?).await?;
@@ -64,7 +65,7 @@ impl Session {
         self.client.control.ping().await
     }
 
-    /// Told on the control stream, and silent on all others.
+    /// Checks that DISCONNECT arrives on the control stream, and that the data streams end without a packet.
     async fn ended(self, reason: ReasonCode) -> Result<()> {
         let end = self.client.control.ended().await?;
         ensure!(end == End::Disconnect(reason), "{end:?}");
@@ -79,7 +80,7 @@ impl Session {
 async fn is_refused(fleet: &Fleet, broker: usize, tls: &ClientConfig) -> Result<()> {
     let address = fleet.broker_at(broker, ListenerKind::Quic);
     let again = MultiStream::connect(address, tls, Version::V5, "again").await?;
-    ensure!(again.is_err(), "broker {broker} lets it in");
+    ensure!(again.is_err(), "broker {broker} accepted the client");
     Ok(())
 }
 
@@ -91,7 +92,7 @@ async fn open_streams(fleet: &Fleet, broker: usize, expected: usize) -> Result<(
     .await
 }
 
-/// A client id for each node: two connections may not share one.
+/// The victim's client id on a node. Client ids must be unique across nodes.
 fn victim_at(broker: usize) -> String {
     format!("victim-{broker}")
 }
@@ -101,7 +102,7 @@ fn cut(fence: &FenceUpdate) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_suspension_cuts_every_stream_and_tickets_are_of_no_use() -> Result<()> {
+async fn a_suspension_cuts_every_stream_and_tickets_do_not_bypass_it() -> Result<()> {
     let fleet = fleet(2).await?;
     let (victim, bystander) = (fleet.issue("victim").await?, fleet.issue("bystander").await?);
     let (mut victims, mut bystanders) = (Vec::new(), Vec::new());
@@ -131,7 +132,7 @@ async fn a_suspension_cuts_every_stream_and_tickets_are_of_no_use() -> Result<()
     Ok(())
 }
 
-/// How many messages came up to the answer to a PINGREQ.
+/// Sends PINGREQ, and returns the number of messages that arrive before PINGRESP.
 async fn heard(witness: &mut Client) -> Result<usize> {
     witness.send(&Packet::PingReq).await?;
     let mut count = 0;
@@ -187,7 +188,7 @@ async fn nothing_passes_on_any_stream_after_the_fence() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requiring_certificates_cuts_those_without_on_all_streams() -> Result<()> {
+async fn requiring_certificates_cuts_all_streams_of_clients_without_one() -> Result<()> {
     let fleet = fleet(1).await?;
     fleet.set("client_certificate", "optional").await?;
     let device = fleet.issue("device").await?;

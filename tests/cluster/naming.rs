@@ -1,4 +1,4 @@
-//! Certificates by the names that people have at hand: an issuer and a serial number, as openssl prints them.
+//! Selecting certificates by issuer and serial number, in the forms that OpenSSL prints.
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, DnValue, IsCa, Issuer, KeyPair, SerialNumber};
@@ -23,9 +23,9 @@ async fn state(lab: &Lab, device: &str) -> Result<String> {
     Ok(shown["all_certificates"][0]["state"].as_str().context("a certificate has a state")?.to_owned())
 }
 
-/// An authority that was renewed with a new key, and kept its name. Each has numbered its certificates from one.
+/// An authority was renewed with a new key under the same name. Both number their certificates from 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn authorities_of_one_name_are_told_apart_by_their_keys() -> Result<()> {
+async fn authorities_with_the_same_name_are_distinguished_by_key() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     let (old, new) = (ExternalAuthority::root("Factory CA")?, ExternalAuthority::root("Factory CA")?);
     write(&lab, "old.pem", &old)?;
@@ -38,17 +38,17 @@ async fn authorities_of_one_name_are_told_apart_by_their_keys() -> Result<()> {
     let said = lab.revoqctl_ok(&[&revoke[..], &["old.pem"]].concat()).await?;
     ensure!(said.starts_with("revoke certificate 0x01 of issuer CN=Factory CA: 1 certificate;"), "{said}");
     ensure!(state(&lab, "old-1").await? == "revoked" && state(&lab, "new-1").await? == "inactive");
-    // By the name alone both are meant, as ever.
+    // The name alone still selects the certificates of both.
     let dry = lab.revoqctl_ok(&[&revoke[..], &["CN=Factory CA", "--dry-run"]].concat()).await?;
     ensure!(dry.contains("1 certificate, 1 already so"), "{dry}");
     let audited = lab.revoqctl_ok(&["audit", "list"]).await?;
-    ensure!(audited.contains("not_found"), "what was refused is audited: {audited}");
+    ensure!(audited.contains("not_found"), "the failed request is not audited: {audited}");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_is_not_taken_for_sixteen() -> Result<()> {
+async fn a_serial_number_that_matches_as_both_decimal_and_hex_is_rejected() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     let (both, one) = (ExternalAuthority::root("Both")?, ExternalAuthority::root("One")?);
     for (device, authority, serial) in [("ten", &both, 10), ("sixteen", &both, 16), ("alone", &one, 16)] {

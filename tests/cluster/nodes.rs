@@ -1,4 +1,4 @@
-//! Where clients are: broker nodes that are drained and serve again, and sessions that are spread anew.
+//! Draining and undraining broker nodes, and rebalancing sessions across them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// For which clients are sent away, in seconds.
+/// The duration of a drain or rebalance, in seconds.
 const SECONDS: usize = 4;
 
 struct Site {
@@ -25,7 +25,7 @@ impl Site {
         Ok(Site { fleet, device })
     }
 
-    /// So many clients at broker `n`.
+    /// Connects `clients` clients to broker node `n`.
     async fn connect(&self, n: usize, clients: usize) -> Result<Vec<Client>> {
         let mut connected = Vec::new();
         for client in 0..clients {
@@ -39,21 +39,21 @@ impl Site {
         Ok(serde_json::from_str(&self.fleet.revoqctl_ok(&arguments).await?)?)
     }
 
-    /// Broker `n` says that it is drained, and refuses a client for that.
+    /// Waits until broker node `n` reports that it is drained, and checks that it rejects a new client.
     async fn is_drained(&self, n: usize) -> Result<()> {
-        until("the node says that it is drained", PATIENCE, || async {
+        until("the node reports that it is drained", PATIENCE, || async {
             let readiness = self.fleet.readiness(n).await;
             Ok(readiness.is_ok_and(|(ready, why)| !ready && why.contains("drained")).then_some(()))
         })
         .await?;
         let refused = self.fleet.try_connect(n, &self.device, "late").await?.err();
-        let refused = refused.context("a drained node let a client in")?;
+        let refused = refused.context("a drained node accepted a client")?;
         ensure!(matches!(refused, Refused::ConnAck(ReasonCode::ServerUnavailable)), "{refused:?}");
         Ok(())
     }
 }
 
-/// Returns when all were sent to another node, which must happen evenly.
+/// Waits until all clients are redirected to another node, and checks that this happened at an even rate.
 async fn are_sent_away(clients: Vec<Client>) -> Result<()> {
     let even = clients.len() / SECONDS;
     let mut ending = JoinSet::new();
@@ -63,20 +63,20 @@ async fn are_sent_away(clients: Vec<Client>) -> Result<()> {
     let mut times = Vec::new();
     while let Some(ended) = ending.join_next().await {
         let (end, at) = ended?;
-        ensure!(end? == End::Disconnect(ReasonCode::UseAnotherServer), "a client was told otherwise");
+        ensure!(end? == End::Disconnect(ReasonCode::UseAnotherServer), "unexpected reason code");
         times.push(at);
     }
-    let first = times.iter().min().copied().context("nobody was sent away")?;
+    let first = times.iter().min().copied().context("no client was redirected")?;
     let mut seconds = [0; SECONDS];
     for at in times {
         seconds[usize::try_from((at - first).as_secs())?.min(SECONDS - 1)] += 1;
     }
-    ensure!(seconds.iter().all(|count| *count <= even * 2), "each second: {seconds:?}");
+    ensure!(seconds.iter().all(|count| *count <= even * 2), "uneven redirects per second: {seconds:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_node_serves_nobody_until_that_is_taken_back() -> Result<()> {
+async fn a_drained_node_rejects_clients_until_it_is_undrained() -> Result<()> {
     let site = Site::start(Plan::default()).await?;
     let fleet = &site.fleet;
     let clients = if std::env::var_os("REVOQ_LONG").is_some() { 5_000 } else { 200 };
@@ -94,7 +94,7 @@ async fn a_drained_node_serves_nobody_until_that_is_taken_back() -> Result<()> {
         other.ping().await?;
     }
 
-    // It keeps its lease and its links, whoever leads, and a new process of it is drained as well.
+    // The node keeps its lease and links across a leader change, and stays drained after a restart.
     let leader = fleet.leader().await?;
     fleet.replica_process(leader).kill().await?;
     fleet.leader().await?;
@@ -111,11 +111,11 @@ async fn a_drained_node_serves_nobody_until_that_is_taken_back() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rebalance_moves_the_surplus_and_nobody_else() -> Result<()> {
+async fn a_rebalance_moves_only_the_surplus_clients() -> Result<()> {
     let site = Site::start(Plan { replicas: 1, brokers: 3, ..Plan::default() }).await?;
     let scale = if std::env::var_os("REVOQ_LONG").is_some() { 50 } else { 1 };
     let (mut full, mut half) = (site.connect(0, 90 * scale).await?, site.connect(1, 30 * scale).await?);
-    // By name: the nodes are listed in the order in which they joined, and that is nobody's choice.
+    // Keyed by name, because nodes are listed in the order in which they joined, which varies.
     let surplus = |rebalance: &Value| -> Result<BTreeMap<String, u64>> {
         let nodes = rebalance["nodes"].as_array().context("a list")?;
         let of = |node: &Value| Some((node["name"].as_str()?.to_owned(), node["surplus"].as_u64()?));
@@ -135,7 +135,7 @@ async fn a_rebalance_moves_the_surplus_and_nobody_else() -> Result<()> {
     let wet = site.json(&["node", "rebalance", "--duration", "4s"]).await?;
     ensure!(surplus(&wet)? == expected([moving, 0, 0]), "{wet}");
     are_sent_away(full).await?;
-    // As by a load balancer that takes the nodes in turn: some come back.
+    // Reconnect as a round-robin load balancer would, so that some clients return to the same node.
     let mut moved = Vec::new();
     for client in 0..moving {
         moved.push(site.fleet.connect(client % 3, &site.device, &format!("moved-{client}")).await?);
@@ -144,10 +144,10 @@ async fn a_rebalance_moves_the_surplus_and_nobody_else() -> Result<()> {
     let again = site.json(&["node", "rebalance", "--dry-run"]).await?;
     ensure!(
         surplus(&again)? == expected([came_back, came_back - 10 * scale, 0]),
-        "who came back may stay: {again}"
+        "unexpected surplus after reconnecting: {again}"
     );
     for mut client in staying.into_iter().chain(half).chain(moved) {
-        client.ping().await.context("a client that was to stay")?;
+        client.ping().await.context("a client that should stay was disconnected")?;
     }
     Ok(())
 }

@@ -132,7 +132,7 @@ async fn in_bounded_memory<T>(fleet: &Fleet, work: impl Future<Output = Result<T
 async fn back_up_through_a_stalled_pipe(fleet: &Fleet, path: &Path) -> Result<()> {
     let mut command = fleet.revoqctl_command(&["cluster", "backup", "--messages", "-"])?;
     let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let mut pipe = child.stdout.take().context("it is piped")?;
+    let mut pipe = child.stdout.take().context("stdout is piped")?;
     tokio::time::sleep(STALL).await;
     tokio::io::copy(&mut pipe, &mut tokio::fs::File::create(path).await?).await?;
     ensure!(child.wait().await?.success(), "the backup failed");
@@ -165,12 +165,12 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
     fleet.broker_process(0).kill().await?;
     lose_everything(&fleet).await?;
 
-    // A restore that fails within the message log leaves nothing that the next one would trip over.
+    // A restore that fails partway through the message log must not prevent the next attempt.
     let truncated = fleet.folder().join("truncated.backup");
     let mut start = std::io::Read::take(std::fs::File::open(&backup)?, 12_000_000);
     std::io::copy(&mut start, &mut std::fs::File::create(&truncated)?)?;
     fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &truncated.display().to_string())]).await?;
-    ensure!(!fleet.replica_process(0).ended(RESTORES_WITHIN).await?.success(), "it accepted half a backup");
+    ensure!(!fleet.replica_process(0).ended(RESTORES_WITHIN).await?.success(), "truncation was ignored");
     ensure!(fleet.replica_process(0).log().contains("the end of the backup is missing"));
 
     let context = in_bounded_memory(&fleet, restore(&fleet, &backup)).await?;
@@ -202,7 +202,7 @@ async fn a_released_replica_neither_omits_messages_nor_restores_them() -> Result
     lose_everything(&fleet).await?;
     fleet.replica_process(0).replace_program(released.path("revoq-control")).await;
     fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &backup.display().to_string())]).await?;
-    ensure!(!fleet.replica_process(0).ended(RESTORES_WITHIN).await?.success(), "it restored");
+    ensure!(!fleet.replica_process(0).ended(RESTORES_WITHIN).await?.success(), "the restore succeeded");
     ensure!(fleet.replica_process(0).log().contains("one of a later version"));
 
     fleet.replica_process(0).replace_program(binary("revoq-control")?).await;

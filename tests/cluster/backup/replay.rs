@@ -1,4 +1,4 @@
-//! `audit replay` opens a restored cluster only when that is safe, or when told to explicitly.
+//! `audit replay` opens a restored cluster only when that is safe or explicitly requested.
 
 use super::*;
 

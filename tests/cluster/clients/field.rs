@@ -1,5 +1,6 @@
-//! What clients in the field do that no example shows: keep-alives of a second, no client id, a user name without a
-//! password, or neither, a burst of SUBSCRIBE packets, a PUBLISH from before the connection.
+//! Behaviour of real-world clients that examples do not show: a one-second keep-alive, no client id, a
+//! username without a password, no username, a burst of SUBSCRIBE packets, and a PUBLISH queued before
+//! connecting.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +15,10 @@ use tokio::process::Command;
 use super::{Files, HEARD_WITHIN, root, script};
 
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// What a busy machine may take to notice.
+/// Allowance for scheduling delays on a busy machine.
 const SLACK: Duration = Duration::from_secs(3);
 
-/// What tells who a client is.
+/// The credential that a client authenticates with.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shown {
     Certificate,
@@ -34,7 +35,8 @@ fn field(lab: &Lab, files: Option<&Files>, paho: &str, version: &str) -> Result<
     Ok(command)
 }
 
-/// Three SUBSCRIBE packets and two PUBLISH packets are answered, and what it says comes back to it.
+/// Starts the client, and waits until its three SUBSCRIBE and two PUBLISH packets are acknowledged and it has
+/// received its own message.
 async fn talks(mut command: Command) -> Result<Talker> {
     command.args(["--seconds", "60"]);
     let mut talker = Talker::start(&mut command)?;
@@ -67,7 +69,7 @@ async fn telemetry_clients_of_every_kind_are_served() -> Result<()> {
         for (files, token) in
             [(Some(&files), Some("A1_TEST_TOKEN")), (None, Some("A1_TEST_TOKEN")), (Some(&files), None)]
         {
-            // MQTT 3.1 has no client without a name.
+            // MQTT 3.1 does not allow an empty client id.
             let id = if version == "31" { "field" } else { "" };
             let mut command = field(&lab, files, paho, version)?;
             command.args(["--id", id, "--keepalive", "1"]);
@@ -81,7 +83,7 @@ async fn telemetry_clients_of_every_kind_are_served() -> Result<()> {
     Ok(())
 }
 
-/// A client of a device, which shows its certificate and nothing else, or a token as its username.
+/// The command for a client of `device` that presents only a certificate, or only a token as its username.
 async fn client_of(lab: &Lab, device: &str, paho: &str, version: &str, by: Shown) -> Result<Command> {
     if by == Shown::Certificate {
         let folder = lab.write_pem(&lab.issue(device).await?)?;
@@ -95,9 +97,10 @@ async fn client_of(lab: &Lab, device: &str, paho: &str, version: &str, by: Shown
     Ok(command)
 }
 
-/// All of them call their topics `v1/devices/me`. Each hears itself and what a service says to it, and nothing of the other.
+/// Every device uses the topics under `v1/devices/me`. Each receives its own messages and those that the
+/// service sends to it, and none of another device's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn me_is_another_one_for_each_device() -> Result<()> {
+async fn a_topic_map_gives_each_device_its_own_topics() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     lab.set("anonymous", "refuse").await?;
@@ -144,10 +147,10 @@ async fn me_is_another_one_for_each_device() -> Result<()> {
     Ok(())
 }
 
-/// It lives while it pings, for longer than the cut-off; once it is silent it is cut off after one and a half times the
-/// keep-alive.
+/// A client that pings stays connected beyond the timeout. Once it falls silent, it is disconnected after 1.5
+/// times the keep-alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_keep_alive_of_a_second_is_kept_and_enforced() -> Result<()> {
+async fn a_one_second_keep_alive_is_honoured_and_enforced() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let label = format!("reason=\"{}\"", ReasonCode::KeepAliveTimeout.name());
@@ -158,18 +161,18 @@ async fn a_keep_alive_of_a_second_is_kept_and_enforced() -> Result<()> {
         let mut talker = Talker::start(&mut command)?;
         talker.hear("\"silent\"", HEARD_WITHIN).await?;
         let begun = Instant::now();
-        ensure!(cut().await? == count as f64, "paho {paho} was cut off while it pinged");
+        ensure!(cut().await? == count as f64, "paho {paho} timed out while it was pinging");
         let now = || async { Ok((cut().await? == count as f64 + 1.0).then_some(())) };
-        until("it is cut off", HEARD_WITHIN, now).await?;
-        ensure!(begun.elapsed() < KEEPALIVE.mul_f64(1.5) + SLACK, "cut off after {:?}", begun.elapsed());
+        until("the client times out", HEARD_WITHIN, now).await?;
+        ensure!(begun.elapsed() < KEEPALIVE.mul_f64(1.5) + SLACK, "timed out after {:?}", begun.elapsed());
     }
     lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// The tutorial's client without a certificate: the token in its topic says who it is.
+/// The tutorial's client without a certificate: the token in its topic identifies it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_in_the_topic_is_enough() -> Result<()> {
+async fn a_token_in_the_topic_authenticates_a_client() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     lab.set("anonymous", "refuse").await?;
@@ -180,7 +183,7 @@ async fn a_token_in_the_topic_is_enough() -> Result<()> {
             let sessions = lab.sessions().await?.sessions;
             Ok((sessions.first().map(|session| session.device.as_str()) == device).then_some(()))
         };
-        until("the sessions are these", HEARD_WITHIN, found).await
+        until("the session list is as expected", HEARD_WITHIN, found).await
     };
     for paho in ["1.6.1", "2.1.0"] {
         let mut command = Command::new(python(paho)?);
@@ -197,7 +200,7 @@ async fn a_token_in_the_topic_is_enough() -> Result<()> {
         let again = || async {
             Ok((lab.metric(0, "revoq_broker_refused_total", "").await? >= refused + 2.0).then_some(()))
         };
-        until("it tries again and is refused", HEARD_WITHIN, again).await?;
+        until("the client retries and is rejected", HEARD_WITHIN, again).await?;
         is_in(None).await?;
         lab.change(0, Transition::Reactivate, Selector::TokenId(token.id.clone())).await?;
         is_in(Some("meter")).await?;

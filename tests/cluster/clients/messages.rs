@@ -1,4 +1,4 @@
-//! What mosquitto and paho say to each other: each QoS, shared subscriptions, retained messages, wills.
+//! Messaging with mosquitto and paho: every QoS, shared subscriptions, retained messages and wills.
 
 use anyhow::{Context, Result, ensure};
 use revoq_tests::process::{Talker, run_with};
@@ -7,7 +7,7 @@ use tokio::process::Command;
 
 use super::{HEARD_WITHIN, device, mosquitto, root, script};
 
-/// A subscriber of mosquitto hears everything that a publisher of mosquitto says, once, in order, with this QoS.
+/// Checks that `mosquitto_sub` receives every message from `mosquitto_pub` once, in order and at `qos`.
 async fn mosquitto_counts(lab: &Lab, version: &str, qos: u8) -> Result<()> {
     const LAST: u32 = 200;
     let (topic, qos) = (format!("count/{version}/{qos}"), qos.to_string());
@@ -68,7 +68,7 @@ async fn each_qos_delivers_everything_once_and_in_order() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_members_of_a_group_share_what_is_published() -> Result<()> {
+async fn the_members_of_a_shared_subscription_split_the_messages() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     for filter in ["$share/workers/jobs/+", "$queue/jobs/+"] {
@@ -87,7 +87,7 @@ async fn the_members_of_a_group_share_what_is_published() -> Result<()> {
         let done = run_with(&mut publisher).await?;
         ensure!(done.code == 0, "{done:?}");
         for member in members {
-            ensure!(member.end(HEARD_WITHIN).await? == 0, "{filter}: not half of the jobs");
+            ensure!(member.end(HEARD_WITHIN).await? == 0, "{filter}: a member did not get half of the jobs");
         }
     }
     lab.cluster.shutdown().await;
@@ -95,7 +95,7 @@ async fn the_members_of_a_group_share_what_is_published() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_retained_comes_to_who_subscribes_later() -> Result<()> {
+async fn later_subscribers_receive_retained_messages() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let publish = async |arguments: &[&str]| {
@@ -118,9 +118,9 @@ async fn what_is_retained_comes_to_who_subscribes_later() -> Result<()> {
     Ok(())
 }
 
-/// The members of a group are of both libraries.
+/// The members use both versions of paho; the publisher is mosquitto.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paho_shares_with_mosquitto() -> Result<()> {
+async fn paho_clients_share_a_subscription() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let mut members = Vec::new();
@@ -144,16 +144,16 @@ async fn paho_shares_with_mosquitto() -> Result<()> {
     ensure!(done.code == 0, "{done:?}");
     for mut member in members {
         for _ in 0..5 {
-            member.hear("\"message\"", HEARD_WITHIN).await.context("not a quarter of the jobs")?;
+            member.hear("\"message\"", HEARD_WITHIN).await.context("a member got too few jobs")?;
         }
     }
     lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// A client that is killed leaves its will; one that disconnects does not.
+/// The will is published when a client is killed, but not when it disconnects cleanly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_will_of_a_client_that_is_killed_is_heard() -> Result<()> {
+async fn the_will_of_a_killed_client_is_published() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     let mut listener = Command::new("stdbuf");
@@ -170,7 +170,7 @@ async fn the_will_of_a_client_that_is_killed_is_heard() -> Result<()> {
         command.args(["--will-payload", "gone", "--will-qos", "2"]);
         let mut client = Talker::start(&mut command)?;
         client.hear("Subscribed", HEARD_WITHIN).await?;
-        // It is killed.
+        // Dropping it kills the process.
         drop(client);
         listener.hear(&format!("will 2 0 wills/{version} gone"), HEARD_WITHIN).await.context(version)?;
     }
@@ -187,12 +187,12 @@ async fn the_will_of_a_client_that_is_killed_is_heard() -> Result<()> {
                 drop(client);
                 listener.hear(&format!("will 1 0 {topic} gone"), HEARD_WITHIN).await.context(topic)?;
             } else {
-                ensure!(client.end(HEARD_WITHIN).await? == 0, "{topic}: it did not disconnect");
+                ensure!(client.end(HEARD_WITHIN).await? == 0, "{topic}: the client did not exit cleanly");
             }
         }
     }
     let gone = || async { Ok((lab.sessions().await?.total == 1).then_some(())) };
-    until("all but the listener are gone", HEARD_WITHIN, gone).await?;
+    until("only the listener is connected", HEARD_WITHIN, gone).await?;
     ensure!(!listener.heard().iter().any(|line| line.contains("disconnects")), "{:?}", listener.heard());
     lab.cluster.shutdown().await;
     Ok(())

@@ -1,4 +1,5 @@
-//! Clients that we did not write, unmodified: mosquitto, paho (Python, C), rumqttc, mqtt.js, aioquic; certificates of every making.
+//! Unmodified third-party clients (mosquitto, paho for Python and C, rumqttc, mqtt.js and aioquic), with
+//! certificates from various sources.
 
 mod bridge;
 mod field;
@@ -24,10 +25,10 @@ use revoq_tests::process::{Talker, paho_broker_tests, python, run};
 use tokio::process::Command;
 
 const HEARD_WITHIN: Duration = Duration::from_secs(20);
-/// Of brokers that take payloads of 16 MiB.
+/// A packet size limit that allows payloads of 16 MiB.
 const PACKET_SIZE_MAX: &str = "20971520";
 
-/// PEM files of a device: its chain and its key.
+/// The paths of a device's PEM certificate chain and private key.
 struct Files {
     chain: PathBuf,
     key: PathBuf,
@@ -37,12 +38,12 @@ fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name)
 }
 
-/// Needs the device's certificate in files.
+/// Whether the listener uses TLS over TCP, so that the client needs the device's certificate files.
 fn is_secure(kind: ListenerKind) -> bool {
     matches!(kind, ListenerKind::Tls | ListenerKind::SecureWebSocket)
 }
 
-/// Of a URL.
+/// The URL path for a listener of this kind.
 fn path(kind: ListenerKind) -> &'static str {
     match kind {
         ListenerKind::WebSocket | ListenerKind::SecureWebSocket => "/mqtt",
@@ -76,10 +77,10 @@ fn mosquitto_at(
     Ok(command)
 }
 
-/// A subscriber of mosquitto hears what a publisher of mosquitto says, with these certificates.
+/// Checks that `mosquitto_sub` receives a message from `mosquitto_pub` when both use `files`.
 async fn mosquitto_talks(lab: &Lab, files: Option<&Files>, version: &str) -> Result<()> {
     let topic = format!("mosquitto/{version}");
-    // Its debug lines, SUBACK among them, come on standard output, unbuffered.
+    // `stdbuf` makes the debug lines on standard output, including the one for SUBACK, appear immediately.
     let mut subscriber = Command::new("stdbuf");
     let inner = mosquitto("mosquitto_sub", lab, files, version)?;
     subscriber.arg("-oL").arg(inner.as_std().get_program()).args(inner.as_std().get_args());
@@ -94,7 +95,7 @@ async fn mosquitto_talks(lab: &Lab, files: Option<&Files>, version: &str) -> Res
     Ok(())
 }
 
-/// A paho client hears what it says itself.
+/// Checks that a paho client receives its own message.
 async fn paho_talks(lab: &Lab, files: Option<&Files>, paho: &str, version: &str) -> Result<()> {
     let mut command = device(lab, files, paho, version)?;
     command.args(["--subscribe", "paho/#", "--publish", "paho/1", "hello", "--seconds", "15"]);
@@ -154,7 +155,7 @@ async fn one_way_tls() -> Result<()> {
     Ok(())
 }
 
-/// With and without TLS, a message of a few bytes and one that fills many frames.
+/// With and without TLS, sends a message of a few bytes and one that spans many frames.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paho_over_websockets() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
@@ -185,9 +186,9 @@ async fn paho_over_websockets() -> Result<()> {
     Ok(())
 }
 
-/// What the makers of paho expect of a broker.
+/// Runs the broker tests that ship with paho.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_broker_tests_of_paho_itself() -> Result<()> {
+async fn the_paho_broker_test_suite_passes() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let mut suite = Command::new(python("2.1.0")?);
@@ -199,7 +200,7 @@ async fn the_broker_tests_of_paho_itself() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_made_by_revoqctl() -> Result<()> {
+async fn a_certificate_issued_by_revoqctl_is_accepted() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.revoqctl_ok(&["certificate", "issue", "thermometer", "--out", "thermometer"]).await?;
     let folder = lab.folder().join("thermometer");
@@ -210,7 +211,7 @@ async fn a_certificate_made_by_revoqctl() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_from_a_csr_of_openssl() -> Result<()> {
+async fn a_certificate_from_an_openssl_csr_is_accepted() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let folder = lab.folder().to_path_buf();
     for (name, key) in [("ec", "ec"), ("rsa", "rsa:2048")] {
@@ -230,9 +231,9 @@ async fn a_certificate_from_a_csr_of_openssl() -> Result<()> {
     Ok(())
 }
 
-/// Leaves that WebPKI refuses: self-signed with CA:TRUE, and X.509 v1.
+/// Leaf certificates that WebPKI rejects: self-signed with `CA:TRUE`, and X.509 v1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaves_of_plain_openssl_registered_as_they_are() -> Result<()> {
+async fn default_openssl_certificates_are_accepted_once_registered() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let folder = lab.folder().to_path_buf();
     let new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
@@ -265,20 +266,21 @@ async fn leaves_of_plain_openssl_registered_as_they_are() -> Result<()> {
         let mut unknown = mosquitto("mosquitto_pub", &lab, Some(&files), "mqttv5")?;
         unknown.args(["-t", "x", "-m", "x"]);
         let done = revoq_tests::process::run_with(&mut unknown).await?;
-        ensure!(done.code != 0, "{name} was let in before it was registered");
+        ensure!(done.code != 0, "{name} was accepted before it was registered");
         let certificate = lab.register(name, &std::fs::read(&files.chain)?).await?;
         talks_everywhere(&lab, Some(&files)).await.with_context(|| name.to_owned())?;
         lab.change(0, Transition::Suspend, Selector::CertificateId(certificate.id)).await?;
         let mut denied = mosquitto("mosquitto_pub", &lab, Some(&files), "mqttv5")?;
         denied.args(["-t", "x", "-m", "x"]);
         let done = revoq_tests::process::run_with(&mut denied).await?;
-        ensure!(done.code != 0, "{name} was let in while it is suspended");
+        ensure!(done.code != 0, "{name} was accepted while suspended");
     }
     lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// Plaintext CONNECT on the TLS port, then TLS, then the cut, then refusals while it retries, until it may return.
+/// The client sends a plaintext CONNECT to the TLS port, and then connects with TLS. It is cut by a
+/// suspension, and its retries are rejected until it is reactivated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_sequence() -> Result<()> {
     for paho in ["1.6.1", "2.1.0"] {
@@ -295,11 +297,11 @@ async fn the_tutorial_sequence() -> Result<()> {
         ensure!(sessions.total == 1 && sessions.sessions[0].device == "tutorial", "{sessions:?}");
         lab.change(0, Transition::Suspend, Selector::CertificateId(device.certificate.id.clone())).await?;
         talker.hear("lost", HEARD_WITHIN).await?;
-        // CONNACK says so, and not an alert of TLS, of which some versions of paho die.
+        // The rejection is a CONNACK rather than a TLS alert, which crashes some versions of paho.
         for _ in 0..3 {
             talker.hear("\"connected\", \"code\": 5", HEARD_WITHIN).await?;
         }
-        ensure!(lab.sessions().await?.total == 0, "let in while it is suspended");
+        ensure!(lab.sessions().await?.total == 0, "a suspended client was accepted");
         lab.change(0, Transition::Reactivate, Selector::CertificateId(device.certificate.id.clone())).await?;
         talker.hear("\"connected\", \"code\": 0", HEARD_WITHIN).await?;
         lab.cluster.shutdown().await;

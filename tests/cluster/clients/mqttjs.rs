@@ -1,4 +1,4 @@
-//! mqtt.js, the client of browsers and of Node.js, over each transport that it speaks.
+//! mqtt.js, the client for browsers and Node.js, over every transport that it supports.
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
@@ -14,10 +14,10 @@ const KINDS: [(&str, ListenerKind); 4] = [
     ("ws", ListenerKind::WebSocket),
     ("wss", ListenerKind::SecureWebSocket),
 ];
-/// As the library numbers the versions of MQTT.
+/// The library's numbers for MQTT 3.1.1 and 5.0.
 const VERSIONS: [&str; 2] = ["4", "5"];
 const SIZES: [&str; 3] = ["1", "65536", "16777216"];
-/// The script of a client that talks.
+/// The checks that `talks.js` runs. It prints the name of each one that passes.
 const THEMES: &[&str] = &["qos", "retained", "will", "shared", "resumed", "payloads"];
 const THEMES_OF_V5: &[&str] = &["properties", "aliases", "reasons"];
 
@@ -50,7 +50,7 @@ fn client(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mqttjs_talks_over_each_transport() -> Result<()> {
+async fn mqttjs_works_over_every_transport() -> Result<()> {
     let fleet = fleet().await?;
     let device = fleet.issue("browser").await?;
     for kind in KINDS {
@@ -66,10 +66,10 @@ async fn mqttjs_talks_over_each_transport() -> Result<()> {
     Ok(())
 }
 
-/// A suspended certificate: MQTT 5.0 is told why, 3.1.1 is closed; the library tries again by itself and is refused until
-/// the certificate is reactivated.
+/// On suspension, an MQTT 5.0 client gets a reason code and a 3.1.1 connection is just closed. The library
+/// reconnects automatically, and is rejected until the certificate is reactivated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mqttjs_is_cut_and_refused_until_it_may_return() -> Result<()> {
+async fn mqttjs_is_cut_and_rejected_until_reactivated() -> Result<()> {
     let fleet = fleet().await?;
     for kind in KINDS.into_iter().filter(|(_, kind)| is_secure(*kind)) {
         for version in VERSIONS {
@@ -95,12 +95,12 @@ async fn is_cut(fleet: &Fleet, mut command: Command, version: &str, device: &Dev
     let told = talker.heard().iter().filter(|line| line.contains("\"disconnect\"")).count();
     ensure!(told == usize::from(version == "5"), "{:?}", talker.heard());
     let again = || async { Ok((refused().await? >= before + 3.0).then_some(())) };
-    until("it tries again and is refused", HEARD_WITHIN, again).await?;
-    ensure!(fleet.sessions().await?.total == 0, "let in while it is suspended");
+    until("the client retries and is rejected", HEARD_WITHIN, again).await?;
+    ensure!(fleet.sessions().await?.total == 0, "a suspended client was accepted");
     fleet.revoqctl_ok(&["certificate", "reactivate", &device.certificate.id, "--wait"]).await?;
     talker.hear("\"connected\"", HEARD_WITHIN).await?;
     talker.hear("\"subscribed\"}", HEARD_WITHIN).await?;
     let returned = talker.heard().iter().filter(|line| line.contains("\"connected\"")).count();
-    ensure!(returned == 2, "let in in between: {:?}", talker.heard());
+    ensure!(returned == 2, "accepted while suspended: {:?}", talker.heard());
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Clients of different makings, versions and transports on three nodes: each is heard by all others.
+//! Clients with different libraries, MQTT versions and transports exchange messages across three nodes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -15,18 +15,19 @@ use super::{HEARD_WITHIN, PACKET_SIZE_MAX, is_secure, path, script};
 
 const NODES: usize = 3;
 const SIZES: [usize; 3] = [1, 70_000, 1024 * 1024];
-/// What each subscribes to: all that is said, by two filters that overlap, and jobs, as a member of a group.
+/// Every client subscribes to all messages with two overlapping filters, and to the jobs with a shared
+/// subscription.
 const FILTERS: [&str; 3] = ["said/#", "said/+/+/+", "$share/crew/jobs/#"];
 
 #[derive(Clone, Copy)]
 enum Library {
     Mosquitto,
-    /// paho-mqtt of that version.
+    /// paho-mqtt, in the given version.
     Paho(&'static str),
     MqttJs,
 }
 
-/// Who takes part.
+/// The configuration of one client.
 struct Part {
     name: &'static str,
     library: Library,
@@ -54,17 +55,17 @@ const PARTS: [Part; 6] = [
     part("mqttjs-wss", Library::MqttJs, Version::V311, ListenerKind::SecureWebSocket, 0),
 ];
 
-/// The cluster, and who tells the others when to speak.
+/// The cluster, and a client that tells the others when to publish.
 struct Stage {
     fleet: Fleet,
     device: Device,
     conductor: Client,
 }
 
-/// One that listens.
+/// A running subscriber process.
 struct Listener {
     part: &'static Part,
-    /// Of the broker, or of what carries its connections there.
+    /// The address of the broker node, or of the QUIC proxy in front of it.
     address: SocketAddr,
     talker: Talker,
 }
@@ -81,7 +82,8 @@ impl Stage {
         Ok(Stage { fleet, device, conductor })
     }
 
-    /// Its files, where it needs them. `ca` is what its program calls the option for the authority.
+    /// The certificate options for `participant`, if it needs any. `ca` is the name of its option for the CA
+    /// file.
     fn credentials(&self, part: &Part, ca: &str) -> Result<Vec<String>> {
         if !is_secure(part.kind) {
             return Ok(Vec::new());
@@ -100,7 +102,7 @@ impl Stage {
         command.args(["-h", &address.ip().to_string(), "-p", &address.port().to_string()]);
         let credentials = self.credentials(part, "--cafile")?;
         if !credentials.is_empty() {
-            // The certificate is for a name, and hosts of tests have addresses only.
+            // The server certificate is for a host name, but test hosts have only IP addresses.
             command.args(credentials).arg("--insecure");
         }
         Ok(command)
@@ -147,7 +149,7 @@ impl Stage {
         Ok(Listener { part, address, talker })
     }
 
-    /// Hands out a job for each size, and then says something of each size with each QoS.
+    /// Makes `from` publish one job per size, and then a message of each size at each QoS.
     async fn speak(&mut self, from: &Listener) -> Result<()> {
         let name = from.part.name;
         if !matches!(from.part.library, Library::Mosquitto) {
@@ -167,14 +169,14 @@ impl Stage {
     }
 }
 
-/// What one of them says: topics, QoS and sizes.
+/// The topic, QoS and size of each message that the client `name` publishes.
 fn said(name: &str) -> Vec<(String, u8, usize)> {
     let of_size = |size| (0..=2).map(move |qos| (format!("said/{name}/{qos}/{size}"), qos, size));
     SIZES.into_iter().flat_map(of_size).collect()
 }
 
 impl Listener {
-    /// The lines about messages of that kind, in order of their topics.
+    /// The output lines for messages whose topic starts with `kind`, sorted by topic.
     fn heard(&self, kind: &str) -> Vec<String> {
         let mut lines: Vec<_> =
             self.talker.heard().iter().filter(|line| line.starts_with(kind)).cloned().collect();
@@ -182,7 +184,7 @@ impl Listener {
         lines
     }
 
-    /// Hears all that one of them says, each once.
+    /// Checks that every message of the client `from` arrives exactly once.
     async fn hears(&mut self, from: &str) -> Result<()> {
         let mut expected: Vec<_> =
             said(from).into_iter().map(|(topic, qos, size)| format!("{topic} {qos} {size}")).collect();
@@ -196,7 +198,7 @@ impl Listener {
     }
 }
 
-/// Carries each connection over QUIC, for clients that have none: the MQTT is theirs.
+/// Starts a TCP-to-QUIC proxy for clients without QUIC support. Their MQTT bytes pass through unchanged.
 async fn over_quic(fleet: &Fleet, device: &Device, node: usize) -> Result<SocketAddr> {
     let (listener, tls) =
         (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?, fleet.tls(Some(&device.leaf))?);
@@ -211,7 +213,7 @@ async fn over_quic(fleet: &Fleet, device: &Device, node: usize) -> Result<Socket
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_of_every_making_hear_each_other_across_nodes() -> Result<()> {
+async fn clients_of_every_library_exchange_messages_across_nodes() -> Result<()> {
     let mut stage = Stage::start().await?;
     let mut listeners = Vec::new();
     for part in &PARTS {
@@ -221,11 +223,11 @@ async fn clients_of_every_making_hear_each_other_across_nodes() -> Result<()> {
         let name = listeners[speaker].part.name;
         stage.speak(&listeners[speaker]).await.with_context(|| name.to_owned())?;
         for listener in &mut listeners {
-            let context = format!("{name} is heard by {}", listener.part.name);
+            let context = format!("messages from {name} to {}", listener.part.name);
             listener.hears(name).await.context(context)?;
         }
     }
-    // What was said came after the jobs.
+    // Each client published its jobs first, so they have all arrived.
     let mut taken: Vec<_> = listeners.iter().flat_map(|listener| listener.heard("jobs/")).collect();
     taken.sort();
     let jobs = PARTS.iter().flat_map(|part| SIZES.map(|size| format!("jobs/{}/{size} 1 1", part.name)));

@@ -1,4 +1,5 @@
-//! paho's C library, by its command line programs: the asynchronous and the synchronous API, over each transport that it speaks.
+//! The paho C library's command-line clients: the asynchronous and synchronous APIs, over every transport
+//! that they support.
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
@@ -16,7 +17,7 @@ const KINDS: [(&str, ListenerKind); 4] = [
 ];
 const APIS: [(&str, &str); 2] = [("paho_c_pub", "paho_c_sub"), ("paho_cs_pub", "paho_cs_sub")];
 const VERSIONS: [&str; 2] = ["311", "5"];
-/// They follow the answer to SUBSCRIBE without a pause.
+/// The number of retained messages, which arrive in a burst right after SUBACK.
 const RETAINED: usize = 20;
 
 fn client(
@@ -27,7 +28,7 @@ fn client(
     device: &Device,
 ) -> Result<Command> {
     let port = lab.address(0, kind)?.port();
-    // Its lines come as they are printed.
+    // `stdbuf` makes each line of output appear immediately.
     let mut command = Command::new("stdbuf");
     command.args(["-oL", program, "-V", version, "-i", program, "-c"]);
     command.arg(format!("{scheme}://localhost:{port}{}", path(kind)));
@@ -46,7 +47,7 @@ async fn publish(command: &mut Command, topic: &str, text: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paho_c_hears_all_that_comes_at_once() -> Result<()> {
+async fn paho_c_receives_a_burst_of_retained_messages() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("gateway").await?;

@@ -1,4 +1,4 @@
-//! Payloads from a byte to 16 MiB, with a broker that is told to take them.
+//! Payloads from one byte to 16 MiB, with the broker's packet size limit raised to allow them.
 
 use anyhow::{Context, Result, ensure};
 use revoq_broker::ListenerKind;
@@ -16,7 +16,7 @@ fn root(fleet: &Fleet) -> Result<std::path::PathBuf> {
     Ok(path)
 }
 
-/// Published with RETAIN, so that who subscribes later gets it.
+/// Sends a payload through mosquitto's clients. It is retained, so the subscriber can start afterwards.
 async fn mosquitto_carries(fleet: &Fleet, version: &str, size: usize, qos: &str) -> Result<()> {
     let file = fleet.folder().join("payload");
     let payload: String = ('a'..='z').cycle().take(size).collect();
@@ -25,7 +25,7 @@ async fn mosquitto_carries(fleet: &Fleet, version: &str, size: usize, qos: &str)
     let command = |program: &str| -> Result<Command> {
         let mut command = Command::new(program);
         command.args(["-V", version, "-h", &address.ip().to_string(), "-p", &address.port().to_string()]);
-        // The certificate is for a name, and hosts of tests have addresses only.
+        // The server certificate is for a host name, but test hosts have only IP addresses.
         command.arg("--cafile").arg(root(fleet)?).args(["--insecure", "-t", "large", "-q", qos]);
         Ok(command)
     };
@@ -33,7 +33,7 @@ async fn mosquitto_carries(fleet: &Fleet, version: &str, size: usize, qos: &str)
     ensure!(done.code == 0, "{done:?}");
     let done = run_with(command("mosquitto_sub")?.args(["-C", "1", "-N", "-W", "30"])).await?;
     ensure!(done.code == 0, "{}: {}", done.code, done.err);
-    ensure!(done.out == payload, "{} bytes came, or others than were sent", done.out.len());
+    ensure!(done.out == payload, "the payload differs; received {} bytes", done.out.len());
     Ok(())
 }
 
@@ -55,7 +55,7 @@ async fn paho_carries(fleet: &Fleet, kind: ListenerKind, paho: &str, version: &s
 async fn payloads_from_a_byte_to_16_mebibytes() -> Result<()> {
     let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", PACKET_SIZE_MAX)];
     let mut plan = Plan { broker_environment, ..Plan::single("off", [ListenerKind::SecureWebSocket]) };
-    // The replicated log has no room for the largest ones.
+    // The largest payloads do not fit in the message log.
     plan.settings.push(("sessions", "node"));
     let fleet = Fleet::start(plan).await?;
     for (version, qos) in [("mqttv311", "1"), ("mqttv5", "2")] {

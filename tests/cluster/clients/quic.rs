@@ -1,4 +1,4 @@
-//! paho-mqtt over the QUIC of aioquic: neither end of the protocol is ours.
+//! paho-mqtt over aioquic, so that neither the client's MQTT nor its QUIC implementation is ours.
 
 use anyhow::Result;
 use revoq_broker::ListenerKind;
@@ -9,7 +9,7 @@ use tokio::process::Command;
 use super::{HEARD_WITHIN, script};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paho_over_aioquic_talks_resumes_and_is_cut() -> Result<()> {
+async fn paho_over_aioquic_publishes_resumes_and_is_cut() -> Result<()> {
     let fleet = Fleet::start(Plan::single("required", [ListenerKind::Quic])).await?;
     let device = fleet.issue("quic").await?;
     let folder = fleet.write_pem(&device)?;
@@ -33,7 +33,7 @@ async fn paho_over_aioquic_talks_resumes_and_is_cut() -> Result<()> {
     for expected in [
         r#""disconnected", "code": 152"#,
         r#""closed""#,
-        // The ticket holds, the certificate does not.
+        // The session ticket is still valid, but the certificate is suspended.
         r#""handshake", "resumed": true"#,
         r#""connected", "code": 135"#,
         r#""closed""#,

@@ -1,4 +1,4 @@
-//! Clients whose library reconnects by itself: they are back after a suspension, and no line of theirs asks for it.
+//! Clients whose library reconnects automatically return after a suspension, without any application code.
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::Transition;
@@ -9,7 +9,7 @@ use super::{Files, HEARD_WITHIN, device};
 
 const IN: &str = "\"connected\", \"code\": 0}";
 
-/// Starts a client with either loop of paho: in a thread of its own, or in the main one.
+/// Starts a client with paho's network loop in the main thread (`forever`) or in a background thread.
 async fn start(lab: &Lab, files: &Files, paho: &str, version: &str, forever: bool) -> Result<Talker> {
     let id = format!("{paho}-{version}-{forever}");
     let topic = format!("meters/{id}");
@@ -19,26 +19,26 @@ async fn start(lab: &Lab, files: &Files, paho: &str, version: &str, forever: boo
     Talker::start(&mut command)
 }
 
-/// It is let in, and hears what it says.
+/// Waits until the client is accepted and receives its own message.
 async fn talks(talker: &mut Talker) -> Result<()> {
     talker.hear(IN, HEARD_WITHIN).await?;
     talker.hear("\"message\"", HEARD_WITHIN).await?;
     Ok(())
 }
 
-/// The connection ends, and then CONNACK refuses it each time.
+/// Waits until the client is disconnected and two of its retries are rejected by CONNACK.
 async fn is_refused(talker: &mut Talker) -> Result<()> {
     talker.hear("\"disconnected\"", HEARD_WITHIN).await?;
     for _ in 0..2 {
         let answer = talker.hear("\"connected\"", HEARD_WITHIN).await?;
-        // By version of MQTT and of the library: that of 3.1.1, or that of 5.0.
+        // The MQTT 3.1.1 or the 5.0 code, depending on the protocol and library versions.
         ensure!(answer.contains("\"code\": 5}") || answer.contains("\"code\": 135}"), "{answer}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_loop_of_paho_comes_back_after_a_suspension() -> Result<()> {
+async fn paho_reconnects_automatically_after_a_suspension() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let meter = lab.issue("meter").await?;
     let folder = lab.write_pem(&meter)?;
@@ -57,7 +57,7 @@ async fn the_loop_of_paho_comes_back_after_a_suspension() -> Result<()> {
     for (name, talker) in &mut talkers {
         is_refused(talker).await.with_context(|| name.clone())?;
     }
-    ensure!(lab.sessions().await?.total == 0, "let in while it is suspended");
+    ensure!(lab.sessions().await?.total == 0, "a suspended client was accepted");
     lab.change(0, Transition::Reactivate, meter.selector()).await?;
     for (name, talker) in &mut talkers {
         talks(talker).await.with_context(|| name.clone())?;

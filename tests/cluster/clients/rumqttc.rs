@@ -1,4 +1,4 @@
-//! rumqttc over TCP, the transport for which it needs no second cryptographic library.
+//! rumqttc over plain TCP. Its TLS transports would require a second cryptography library.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::{HEARD_WITHIN, PACKET_SIZE_MAX};
 
 const MESSAGES: usize = 25;
 
-/// Payloads, bytes.
+/// Payload sizes, in bytes.
 const SIZES: [usize; 3] = [1, 65_536, 16 * 1024 * 1024];
 
 mod v311 {
@@ -44,7 +44,7 @@ mod v5 {
     }
 }
 
-/// The next packet of this kind that comes.
+/// Waits for the next incoming packet of the given kind.
 macro_rules! next {
     ($library:ident, $events:expr, $kind:ident) => {{
         use $library::{Event, Packet};
@@ -59,7 +59,7 @@ macro_rules! next {
     }};
 }
 
-/// A client, and one that has subscribed.
+/// Creates a client, and subscribes it if a filter is given.
 macro_rules! open {
     ($library:ident, $address:expr, $id:expr) => {{
         let mut options = $library::MqttOptions::new($id, $address.ip().to_string(), $address.port());
@@ -74,7 +74,7 @@ macro_rules! open {
     }};
 }
 
-/// What is retained comes to who subscribes later, of any size.
+/// Checks that a later subscriber receives a retained message of each size.
 macro_rules! keeps {
     ($library:ident, $address:expr) => {{
         let (client, mut events) = open!($library, $address, "says");
@@ -84,12 +84,12 @@ macro_rules! keeps {
             next!($library, events, PubAck);
             let (_later, mut later) = open!($library, $address, "later", "kept");
             let kept = next!($library, later, Publish);
-            ensure!(kept.retain && kept.payload == payload, "{size} bytes came as others");
+            ensure!(kept.retain && kept.payload == payload, "the message of {size} bytes differs");
         }
     }};
 }
 
-/// The two members of a group share what is published.
+/// Checks that the two members of a shared subscription split the messages.
 macro_rules! shares {
     ($library:ident, $address:expr) => {{
         use $library::{Event, Packet};
@@ -113,7 +113,7 @@ macro_rules! shares {
             }
             anyhow::Ok(())
         };
-        timeout(HEARD_WITHIN, listen).await.context("not all was heard")??;
+        timeout(HEARD_WITHIN, listen).await.context("some messages did not arrive")??;
         ensure!(heard.iter().all(|heard| !heard.is_empty()), "{heard:?}");
         let mut all = heard.concat();
         all.sort_unstable();
@@ -121,7 +121,7 @@ macro_rules! shares {
     }};
 }
 
-/// The will of a client that is gone without a word.
+/// Checks that the will is published when a client drops its connection without DISCONNECT.
 macro_rules! wills {
     ($library:ident, $address:expr) => {{
         let (_heir, mut heir) = open!($library, $address, "heir", "will");
@@ -135,7 +135,8 @@ macro_rules! wills {
     }};
 }
 
-/// A client hears what it says itself with each QoS, once and in order. The two versions have types of their own.
+/// Checks that a client receives its own messages at each QoS, once and in order. This is a macro because the
+/// library has separate types for each MQTT version.
 macro_rules! hears_itself {
     ($library:ident, $address:expr) => {{
         use $library::{AsyncClient, Event, MqttOptions, Packet, QoS};
@@ -160,17 +161,17 @@ macro_rules! hears_itself {
             }
             anyhow::Ok(())
         };
-        timeout(HEARD_WITHIN, listen).await.context("not all was heard")??;
+        timeout(HEARD_WITHIN, listen).await.context("some messages did not arrive")??;
         let said: Vec<_> = (0..MESSAGES).map(|number| number.to_string()).collect();
         ensure!(heard.iter().all(|heard| *heard == said), "{heard:?}");
         client.disconnect().await?;
         let end = async { while events.poll().await.is_ok() {} };
-        timeout(HEARD_WITHIN, end).await.context("it does not end")?;
+        timeout(HEARD_WITHIN, end).await.context("the event loop did not end")?;
     }};
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_versions_hear_themselves() -> Result<()> {
+async fn both_versions_receive_their_own_messages() -> Result<()> {
     let fleet = Fleet::start(Plan::single("off", [ListenerKind::Tcp])).await?;
     hears_itself!(v311, fleet.broker_tcp(0));
     hears_itself!(v5, fleet.broker_tcp(0));
@@ -178,10 +179,10 @@ async fn both_versions_hear_themselves() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_versions_keep_share_and_leave_a_will() -> Result<()> {
+async fn both_versions_support_retained_messages_shared_subscriptions_and_wills() -> Result<()> {
     let broker_environment = vec![("REVOQ_BROKER_PACKET_SIZE_MAX", PACKET_SIZE_MAX)];
     let mut plan = Plan { broker_environment, ..Plan::single("off", [ListenerKind::Tcp]) };
-    // The replicated log has no room for the largest ones.
+    // The largest payloads do not fit in the message log.
     plan.settings.push(("sessions", "node"));
     let fleet = Fleet::start(plan).await?;
     let address = fleet.broker_tcp(0);

@@ -1,4 +1,4 @@
-//! Individual rules of isolation.
+//! Individual tenant isolation rules.
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1;

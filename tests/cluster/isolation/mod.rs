@@ -17,14 +17,14 @@ use anyhow::{Result, ensure};
 use transport::Reply;
 use world::{Aim, RIVAL, World};
 
-/// What a call that is scoped to `acme` may expect.
+/// The expected outcome of a call that is scoped to `acme`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expect {
-    /// It succeeds within `acme`, and fails wherever the request refers to the other tenant.
+    /// The call succeeds within `acme`, and fails if the request refers to the other tenant.
     OwnOnly,
-    /// It always fails.
+    /// The call always fails.
     Refused,
-    /// It may succeed whatever the request refers to.
+    /// The call may succeed or fail, whichever tenant the request refers to.
     Harmless,
 }
 
@@ -46,8 +46,8 @@ fn check_coverage<R>(table: &[Case<R>], served: &BTreeSet<String>) -> Result<()>
     Ok(())
 }
 
-/// Sends each case three ways: naming the other tenant, naming only its ids and secrets, and aimed at `acme` without
-/// naming it. No call may change or reveal anything outside `acme`.
+/// Sends each case in three ways: naming the other tenant, using only that tenant's ids and secrets, and
+/// targeting `acme` without naming it. No call may change or reveal anything outside `acme`.
 async fn check_isolation<R: Debug + PartialEq>(
     world: &mut World,
     table: impl Fn(&Aim<'_>) -> Vec<Case<R>>,

@@ -24,7 +24,7 @@ struct Request {
 
 type Route = Case<Request>;
 
-/// `tenant` goes into the query; bodies take theirs from `aim`.
+/// `tenant` goes into the query string. Request bodies take their tenant from `target`.
 fn table(aim: &Aim<'_>, tenant: &str) -> Vec<Route> {
     let rows = [
         reads(aim),

@@ -238,7 +238,7 @@ fn serial() -> Selector {
     Selector::Serial(message!(SerialNumber, issuer_text: ISSUER, serial: vec![7]))
 }
 
-/// One selector of each kind, except that of a whole tenant.
+/// One selector of each kind, except the selector for a whole tenant.
 fn selectors(&Aim { tenant, of, .. }: &Aim<'_>) -> [Selector; 9] {
     let label = message!(Label, key: "site", value: "north");
     [
@@ -254,7 +254,7 @@ fn selectors(&Aim { tenant, of, .. }: &Aim<'_>) -> [Selector; 9] {
     ]
 }
 
-/// The RPCs that take a selector, with each kind.
+/// The RPCs that take a selector, once for each kind of selector.
 fn selected(aim: &Aim<'_>) -> Vec<Rpc> {
     let cases = |of: Selector, change: Expect| {
         let of = || selector(of.clone());
@@ -309,7 +309,7 @@ fn dry_runs(aim: &Aim<'_>) -> Vec<Rpc> {
     all
 }
 
-/// `Service.Method` of each RPC whose request has a field of this name, or of all.
+/// The `Service.Method` names of the RPCs whose request has the field `with_field`, or of all RPCs.
 fn served(with_field: Option<&str>) -> Result<BTreeSet<String>> {
     let files = FileDescriptorSet::decode(revoq_proto::FILE_DESCRIPTOR_SET)?.file;
     let has_field = |input: &str, name: &str| {
@@ -358,7 +358,7 @@ async fn no_dry_run_of_an_rpc_changes_anything() -> Result<()> {
     let table = dry_runs(&Aim { tenant: ACME, ..world.aim_at_acme() });
     let mut dry = served(Some("dry_run"))?;
     dry.insert("Settings.Rehearse".to_owned());
-    // A healthy cluster refuses it. `chaos::replacement` covers its dry run.
+    // A healthy cluster rejects this call. `chaos::replacement` covers its dry run.
     dry.remove("Cluster.RecoverMessages");
     check_coverage(&table, &dry)?;
     let before = world.whole_state().await?;

@@ -36,7 +36,7 @@ pub(super) fn field<T>(value: impl Into<T>) -> T {
     value.into()
 }
 
-/// Things that must be unique in the whole cluster.
+/// Credentials that must be unique in the whole cluster.
 pub(super) struct Material {
     pub(super) authority_pem: String,
     pub(super) leaf_pem: String,
@@ -54,36 +54,36 @@ impl Material {
 pub(super) struct Tenant {
     /// Connected as `online`, with a persistent session as `offline`.
     pub(super) pump: Device,
-    /// From [`ISSUER`].
+    /// A registered certificate from [`ISSUER`].
     pub(super) registered: v1::Certificate,
     pub(super) token_id: String,
     /// The name of an API token that no other tenant has.
     pub(super) api_token: String,
     pub(super) material: Material,
     pub(super) online: Client,
-    /// Suspended the device `…-valve`, and cut its session.
+    /// The revision that suspended the device `…-valve` and cut its session.
     pub(super) cut_revision: u64,
 }
 
-/// What the requests of a table refer to.
+/// The tenant and objects that the requests in a table refer to.
 pub(super) struct Aim<'a> {
     /// The tenant that requests name; empty to name none.
     pub(super) tenant: &'a str,
     /// The source of ids and fingerprints.
     pub(super) of: &'a Tenant,
-    /// A name that nothing has yet.
+    /// An unused name.
     pub(super) fresh: &'a str,
-    /// For requests that add something.
+    /// The credentials for requests that add one.
     pub(super) spare: &'a Material,
 }
 
 pub(super) struct World {
     pub(super) lab: Lab,
-    /// Of the cluster administrator. Reading the state takes many calls, which share this connection.
+    /// The cluster administrator's channel. Reading the state takes many calls, which share it.
     observer: Channel,
     pub(super) acme: Tenant,
     pub(super) rival: Tenant,
-    /// Not known to the cluster.
+    /// Credentials that the cluster does not know yet.
     pub(super) spare: Material,
 }
 
@@ -129,7 +129,7 @@ pub(super) async fn change(lab: &Lab, transition: v1::Transition, of: Selector) 
     Ok(done.revision)
 }
 
-/// A channel of a new administrator that is bound to `tenant`.
+/// Creates an administrator who is bound to `tenant`, and returns a channel with those credentials.
 pub(super) async fn administrator(lab: &Lab, tenant: &str, name: &str) -> Result<Channel> {
     let within = message!(RoleWithin, tenant: tenant, role: v1::Role::Administrator);
     let request = message!(IssueAdministratorRequest, name: name, within: within);
@@ -165,7 +165,7 @@ impl World {
         })
     }
 
-    /// For requests about `acme` that do not name it.
+    /// The target for requests that concern `acme` without naming it.
     pub(super) fn aim_at_acme(&self) -> Aim<'_> {
         Aim { tenant: "", of: &self.acme, fresh: "new", spare: &self.spare }
     }
@@ -195,14 +195,14 @@ impl World {
         ))
     }
 
-    /// Everything, including the length of the audit log.
+    /// The state of all tenants and of the cluster, including the length of the audit log.
     pub(super) async fn whole_state(&self) -> Result<String> {
         let audit: v1::ListAuditResponse = call_on(self.observer.clone(), "Audit.List", ()).await?;
         let (others, acme) = (self.state_outside_acme().await?, state_of(&self.observer, ACME).await?);
         Ok(format!("{} audit entries\n{others}{acme}", audit.last))
     }
 
-    /// Messages arrive in order, so none came earlier if this one is the first.
+    /// Checks that no message has reached `rival`: messages arrive in order, so a new one must be the first.
     pub(super) async fn expect_no_message_for_rival(&mut self) -> Result<()> {
         let last = message!(PublishRequest, tenant: RIVAL, topic: "commands", payload: "last");
         call::<()>(&self.lab, "Topics.Publish", last).await?;
@@ -310,7 +310,7 @@ async fn add_policies(lab: &Lab, tenant: &str, mark: &str) -> Result<()> {
     call(lab, "TopicMaps.Set", message!(SetTopicMapRequest, map: map)).await
 }
 
-/// Leaves a fence that cut one session, and a refused client.
+/// Creates a fence that cut one session, and a refusal. Returns the revision of the fence.
 async fn cut_and_refuse(lab: &Lab, tenant: &str, mark: &str) -> Result<u64> {
     let valve = lab.issue_in(tenant, "factory", &format!("{mark}-valve")).await?;
     lab.fence(0, valve.certificate.revision).await?;
@@ -321,7 +321,7 @@ async fn cut_and_refuse(lab: &Lab, tenant: &str, mark: &str) -> Result<u64> {
     Ok(revision)
 }
 
-/// Leaves a retained message, which is also queued for an offline client.
+/// Publishes a retained message, which is also queued for an offline client.
 async fn leave_messages(lab: &Lab, tenant: &str, mark: &str, pump: &Device) -> Result<()> {
     let mut persistent = Connect::new(Version::V5, "offline".parse()?);
     (persistent.clean_start, persistent.properties.session_expiry_s) = (false, Some(3_600));

@@ -1,4 +1,5 @@
-//! How nodes reach each other: by an address that is found out, by one that is given, and with certificates that operators gave.
+//! How broker nodes reach each other: by a detected or a configured address, and with certificates that the
+//! operator supplies.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -20,7 +21,8 @@ async fn token(lab: &Lab) -> Result<String> {
     Ok(lab.cluster.replica(0)?.create_join_token(NodeKind::Broker, Some(1), TOKEN_TTL).await?)
 }
 
-/// A node as an operator starts it who gives no token but a certificate: that is for clients only.
+/// Creates the files for a node that starts with a certificate instead of a join token. The certificate is
+/// valid only for client authentication.
 async fn identity(lab: &Lab, name: &str) -> Result<IdentityFiles> {
     let key = rcgen::KeyPair::generate()?;
     let csr = rcgen::CertificateParams::default().serialize_request(&key)?;
@@ -52,7 +54,7 @@ async fn identity(lab: &Lab, name: &str) -> Result<IdentityFiles> {
     Ok(files)
 }
 
-/// Listens at free ports of this machine.
+/// A configuration that listens on ephemeral loopback ports.
 fn config(lab: &Lab, name: &str) -> Config {
     let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     Config {
@@ -65,9 +67,9 @@ fn config(lab: &Lab, name: &str) -> Config {
     }
 }
 
-/// Of two nodes the one that joined later connects, so that each address is used but the last.
+/// The node that joined later opens each link, so every address except the last node's is used.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_of_one_host_reach_each_other_however_they_are_told_to() -> Result<()> {
+async fn nodes_on_one_host_link_with_every_kind_of_address_and_identity() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     let mut brokers = Vec::new();
     for (name, advertise) in [("plain", None), ("ipv6", Some("::1")), ("dns", Some("localhost"))] {
@@ -82,7 +84,7 @@ async fn nodes_of_one_host_reach_each_other_however_they_are_told_to() -> Result
 
     for broker in &brokers {
         broker.wait_ready(PATIENCE).await?;
-        let address = broker.http_address().context("it has health and metrics")?;
+        let address = broker.http_address().context("the node has an HTTP listener")?;
         until(&format!("{} has its links", broker.name()), PATIENCE, || async {
             let links = http::metric(address, "revoq_broker_mesh_links", "").await?;
             Ok((links == (brokers.len() - 1) as f64).then_some(()))
@@ -108,7 +110,7 @@ async fn nodes_of_one_host_reach_each_other_however_they_are_told_to() -> Result
     for from in 0..clients.len() {
         clients[from].send(&message("hello", from.to_string(), QoS::AtMostOnce)?).await?;
         for client in &mut clients {
-            ensure!(client.next_message().await?.payload == from.to_string(), "{from} is due");
+            ensure!(client.next_message().await?.payload == from.to_string(), "expected message {from}");
         }
     }
     for broker in brokers {

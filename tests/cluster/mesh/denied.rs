@@ -1,5 +1,5 @@
-//! A device that is denied while it floods every node. What it sent before the fence of that was complete may still arrive on other
-//! nodes; what it sends from then on does not.
+//! A device is denied while it floods every node. Messages sent before the fence completes may still arrive
+//! on other nodes; later messages must not.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,23 +14,23 @@ use tokio::task::JoinSet;
 use super::{NODES, PATIENCE, Site};
 
 const ROUNDS: usize = 5;
-/// Messages in one write of a flood.
+/// The number of messages in each write.
 const BATCH: usize = 100;
 const LATE: &str = "sent after the fence";
 
-/// What one listener has heard, on whatever node it is.
+/// The numbers of messages that one subscriber has received.
 #[derive(Default)]
 struct Heard {
-    /// Of each node's flood.
+    /// Messages sent before the fence, by the node that they were published to.
     early: [AtomicUsize; NODES],
     late: AtomicUsize,
 }
 
 impl Heard {
-    /// Listens at a node to the end of the test.
+    /// Subscribes on `node`, and counts messages until the test ends.
     async fn listen(site: &Site, node: usize) -> Result<Arc<Heard>> {
         let mut client = site.client(node, &format!("listener-{node}")).await?;
-        // At QoS 0: one that acknowledges nothing would be cut for that.
+        // QoS 0, because this subscriber sends no acknowledgements and would otherwise be disconnected.
         client.subscribe_at("flood/+", QoS::AtMostOnce).await?;
         let heard = Arc::<Heard>::default();
         let noted = heard.clone();
@@ -50,20 +50,20 @@ impl Heard {
     }
 }
 
-/// Publishes until the broker says that it is over, and once more when the fence is complete, on the same connection.
+/// Publishes until the broker cuts the session. After the fence, publishes once more on the same connection.
 async fn flood(mut client: Client, node: usize, mut is_fenced: watch::Receiver<bool>) -> Result<()> {
     let topic = format!("flood/{node}");
     let batch = |text| Ok::<_, anyhow::Error>(vec![message(&topic, text, None)?; BATCH]);
     let early = batch("sent before the fence")?;
     while client.send_all(&early).await.is_ok() && client.ping().await.is_ok() {}
     is_fenced.wait_for(|is_fenced| *is_fenced).await?;
-    client.send_all(&batch(LATE)?).await.context("the broker reads on until the client closes")
+    client.send_all(&batch(LATE)?).await.context("the broker keeps reading until the client closes")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_that_a_device_sends_after_its_fence_reaches_another_node() -> Result<()> {
     let site = Site::start().await?;
-    // For so long a broker waits until a client that was cut closes.
+    // A broker node waits this long for a cut client to close its connection.
     site.lab.set("cut_deadline", "20s").await?;
     let denied = site.lab.issue("denied").await?;
     let mut listeners = Vec::new();
@@ -78,7 +78,7 @@ async fn nothing_that_a_device_sends_after_its_fence_reaches_another_node() -> R
             let client = site.lab.connect(node, &denied, &format!("denied-{node}")).await?;
             floods.spawn(flood(client, node, is_fenced.clone()));
         }
-        until("each node hears all floods", PATIENCE, || async {
+        until("every node receives every flood", PATIENCE, || async {
             let mut pairs = listeners.iter().zip(&before);
             let hears = |(heard, before): (&Arc<Heard>, &[usize; NODES])| {
                 heard.early().iter().zip(before).all(|(now, before)| now > before)
@@ -94,7 +94,7 @@ async fn nothing_that_a_device_sends_after_its_fence_reaches_another_node() -> R
         site.lab.revoqctl_ok(&["certificate", "reactivate", "--device", "denied", "--wait"]).await?;
     }
     let late: Vec<_> = listeners.iter().map(|heard| heard.late.load(Ordering::SeqCst)).collect();
-    ensure!(late == [0; NODES], "{late:?} messages came that were sent after the fence");
+    ensure!(late == [0; NODES], "messages sent after the fence were delivered: {late:?}");
     site.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -9,7 +9,7 @@ use revoq_tests::{Fleet, Plan};
 use super::{NODES, Site, message, publish, taken};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_member_of_a_group_gets_a_message_wherever_it_is() -> Result<()> {
+async fn each_message_reaches_exactly_one_member_on_any_node() -> Result<()> {
     const MESSAGES: usize = 300;
     let site = Site::start().await?;
     let mut members = Vec::new();
@@ -22,13 +22,13 @@ async fn one_member_of_a_group_gets_a_message_wherever_it_is() -> Result<()> {
     for n in 0..MESSAGES {
         publish(&mut publisher, &message(&format!("jobs/{n}"), n.to_string(), QoS::AtLeastOnce)?).await?;
     }
-    // The last one has arrived when everything is there.
+    // Poll the members until every message has arrived.
     let mut counts = BTreeMap::new();
     let mut total = 0;
     while total < MESSAGES {
         for (node, member) in members.iter_mut().enumerate() {
             for payload in taken(member).await? {
-                ensure!(counts.insert(payload.clone(), node).is_none(), "{payload} came twice");
+                ensure!(counts.insert(payload.clone(), node).is_none(), "{payload} arrived twice");
                 total += 1;
             }
         }
@@ -42,7 +42,7 @@ async fn one_member_of_a_group_gets_a_message_wherever_it_is() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_member_has_not_acknowledged_goes_to_another_node() -> Result<()> {
+async fn unacknowledged_messages_go_to_a_member_on_another_node() -> Result<()> {
     const MESSAGES: usize = 20;
     let site = Site::start().await?;
     let mut leaving = site.client(1, "leaving").await?;
@@ -70,7 +70,7 @@ async fn what_a_member_has_not_acknowledged_goes_to_another_node() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn local_first_asks_other_nodes_only_when_its_own_has_no_member() -> Result<()> {
+async fn local_first_uses_other_nodes_only_without_a_local_member() -> Result<()> {
     const MESSAGES: usize = 50;
     let broker_environment = vec![("REVOQ_BROKER_SHARED_STRATEGY", "local_first")];
     let fleet = Fleet::start(Plan { replicas: 1, broker_environment, ..Plan::default() }).await?;
@@ -84,10 +84,10 @@ async fn local_first_asks_other_nodes_only_when_its_own_has_no_member() -> Resul
     let mut publisher = fleet.connect(0, &device, "publisher").await?;
     for n in 0..MESSAGES {
         publish(&mut publisher, &message("jobs", n.to_string(), QoS::AtLeastOnce)?).await?;
-        ensure!(near.next_message().await?.payload == n.to_string(), "{n} is due here");
+        ensure!(near.next_message().await?.payload == n.to_string(), "expected {n} at the local member");
     }
     drop(near);
     publish(&mut publisher, &message("jobs", "last", QoS::AtLeastOnce)?).await?;
-    ensure!(far.next_message().await?.payload == "last", "nothing else is for the other node");
+    ensure!(far.next_message().await?.payload == "last", "the remote member got an earlier message");
     Ok(())
 }

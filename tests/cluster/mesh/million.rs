@@ -1,5 +1,5 @@
-//! As many filters as a large fleet has: what they take on the node that has none of them, and how soon a node that joins knows
-//! them all. A million of them where `REVOQ_LONG` is set.
+//! Topic filters at the scale of a large fleet: their memory use on a node without those subscribers, and how
+//! soon a joining node learns them all. Uses a million filters if `REVOQ_LONG` is set.
 
 use std::time::{Duration, Instant};
 
@@ -12,17 +12,18 @@ use revoq_tests::{Client, Device, Fleet, Plan, until};
 
 use super::{PATIENCE, message, publish};
 
-/// Filters of one session, in one SUBSCRIBE.
+/// The number of filters per session, all sent in one SUBSCRIBE.
 const FILTERS_EACH: usize = 10_000;
-/// The same, for the nodes.
+/// Raises the broker nodes' limit to `FILTERS_PER_SESSION`.
 const SUBSCRIPTIONS_MAX: (&str, &str) = ("REVOQ_BROKER_SUBSCRIPTIONS_MAX", "10000");
-/// Memory of a filter on another node, bytes.
+/// The most memory that one filter may use on another node, in bytes.
 const FILTER_SIZE_MAX: usize = 32;
-/// What the news of filters takes while it comes in, and the process then keeps. A million filters take it for themselves.
+/// Allowance for the buffers that receive interest announcements, which the process does not release. The run
+/// with a million filters gets a much smaller allowance.
 const BUFFERS_KIB: usize = 16 * 1_024;
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 
-/// What the device with this number listens to.
+/// The topic that the device with this number subscribes to.
 fn topic(device: usize) -> String {
     format!("fleet/{}/pump-{device}/command", device % 100)
 }
@@ -45,13 +46,13 @@ async fn subscriber(fleet: &Fleet, node: usize, device: &Device, number: usize) 
     };
     client.send(&Packet::Subscribe(subscribe)).await?;
     let answer = client.receive().await?;
-    let Packet::SubAck(ack) = &answer else { anyhow::bail!("SUBACK expected, not {answer:?}") };
-    ensure!(ack.reasons == [ReasonCode::GrantedQos1; FILTERS_EACH], "not everything was granted");
+    let Packet::SubAck(ack) = &answer else { anyhow::bail!("expected SUBACK, got {answer:?}") };
+    ensure!(ack.reasons == [ReasonCode::GrantedQos1; FILTERS_EACH], "a subscription was not granted");
     Ok(client)
 }
 
-/// Waits until a node is linked to the two others and knows that nobody subscribes to a topic: until it has heard everything that
-/// another has to announce, it sends it every message.
+/// Waits until `node` is linked to both other nodes and reports no subscribers for an unused topic. A node
+/// forwards every message to a peer until it has received all of that peer's interest.
 async fn knows_all(fleet: &Fleet, node: usize, device: &Device) -> Result<Client> {
     fleet.wait_links(node..node + 1, 2).await?;
     let mut client = fleet.connect(node, device, "asks").await?;
@@ -60,7 +61,7 @@ async fn knows_all(fleet: &Fleet, node: usize, device: &Device) -> Result<Client
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn filters_of_other_nodes_take_little_memory_and_a_node_that_joins_knows_them_soon() -> Result<()> {
+async fn filters_of_other_nodes_use_little_memory_and_reach_a_joining_node_quickly() -> Result<()> {
     let (sessions, buffers) =
         if std::env::var_os("REVOQ_LONG").is_some() { (100, 1_024) } else { (10, BUFFERS_KIB) };
     let filters = sessions * FILTERS_EACH;
@@ -81,8 +82,8 @@ async fn filters_of_other_nodes_take_little_memory_and_a_node_that_joins_knows_t
         let more = memory().await?.saturating_sub(before);
         Ok((more <= filters * FILTER_SIZE_MAX / 1_024 + buffers).then_some(more))
     };
-    let more = until("the filters of others take little memory", PATIENCE, is_small).await?;
-    eprintln!("{filters} filters of others: {more} KiB, {} bytes each", more * 1_024 / filters);
+    let more = until("remote filters fit the memory bound", PATIENCE, is_small).await?;
+    eprintln!("{filters} remote filters: {more} KiB, {} bytes each", more * 1_024 / filters);
 
     fleet.broker_process(2).kill().await?;
     let begin = Instant::now();
@@ -90,13 +91,13 @@ async fn filters_of_other_nodes_take_little_memory_and_a_node_that_joins_knows_t
     fleet.broker_ready(2, KNOWN_WITHIN).await?;
     let mut publisher = knows_all(&fleet, 2, &device).await?;
     let took = begin.elapsed();
-    let more = until("they take as little on a node that joins", PATIENCE, is_small).await?;
-    eprintln!("a node knows them {took:?} after its process was started; {more} KiB");
+    let more = until("the restarted node fits the memory bound", PATIENCE, is_small).await?;
+    eprintln!("a restarted node has all filters after {took:?}; {more} KiB");
     ensure!(took < KNOWN_WITHIN, "{took:?}");
     for (number, subscriber) in subscribers.iter_mut().enumerate() {
         let topic = topic(number * FILTERS_EACH + number);
         publish(&mut publisher, &message(&topic, "", QoS::AtLeastOnce)?).await?;
-        ensure!(subscriber.next_message().await?.topic.as_str() == topic, "{topic} is due");
+        ensure!(subscriber.next_message().await?.topic.as_str() == topic, "expected {topic}");
     }
     Ok(())
 }

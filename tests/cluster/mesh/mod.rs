@@ -1,4 +1,4 @@
-//! Messages between broker nodes: whoever subscribes gets them, wherever they are published.
+//! Messages between broker nodes: a subscriber on any node receives messages published on any other.
 
 mod addresses;
 mod denied;
@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 const PATIENCE: Duration = Duration::from_secs(20);
 const NODES: usize = 3;
 
-/// Three nodes that are linked, and a device.
+/// Three linked broker nodes and one device.
 struct Site {
     lab: Lab,
     device: Device,
@@ -55,7 +55,7 @@ fn message(topic: &str, payload: impl Into<Bytes>, qos: QoS) -> Result<Packet> {
     }))
 }
 
-/// Everything that a client has got until it is asked, without acknowledging any of it.
+/// Sends PINGREQ, and returns the payloads that arrive before PINGRESP. Does not acknowledge them.
 async fn taken(client: &mut Client) -> Result<Vec<String>> {
     client.send(&Packet::PingReq).await?;
     let mut all = Vec::new();
@@ -68,7 +68,7 @@ async fn taken(client: &mut Client) -> Result<Vec<String>> {
     }
 }
 
-/// Publishes to its end, as QoS has it.
+/// Publishes `packet` and completes the acknowledgement flow for its QoS.
 async fn publish<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     client: &mut Client<S>,
     packet: &Packet,
@@ -116,7 +116,7 @@ async fn every_qos_size_version_and_transport_crosses_nodes() -> Result<()> {
                 let payload = vec![u8::try_from(n)?; size];
                 publish(&mut publisher, &message("size/exact", payload.clone(), qos)?).await?;
                 for client in &mut subscribers {
-                    // Two filters match, and one copy comes.
+                    // Both filters match, but only one copy is delivered.
                     let came = client.next_message().await?;
                     ensure!((came.qos, came.payload == payload) == (qos, true), "{qos:?}, {size}: {came:?}");
                 }
@@ -124,19 +124,19 @@ async fn every_qos_size_version_and_transport_crosses_nodes() -> Result<()> {
         }
         publish(&mut publisher, &message("other", "no", QoS::AtLeastOnce)?).await?;
     }
-    // Nothing else has come.
+    // Check that no other message was delivered.
     for client in &mut subscribers {
         client.send(&message("size/exact", "last", QoS::AtMostOnce)?).await?;
-        ensure!(client.next_message().await?.payload == "last", "something came twice");
+        ensure!(client.next_message().await?.payload == "last", "a message arrived twice");
     }
     site.lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_order_of_a_publisher_holds_on_other_nodes() -> Result<()> {
+async fn a_publishers_message_order_is_preserved_across_nodes() -> Result<()> {
     const MESSAGES: usize = 5_000;
-    // On their way at a time. With QoS 0 what the subscriber doesn't take in time is dropped.
+    // The limit on messages in flight. At QoS 0, the broker drops messages if the subscriber falls behind.
     const AHEAD: usize = 400;
     let site = Site::start().await?;
     let mut subscriber = site.client(1, "sub").await?;
@@ -162,9 +162,9 @@ async fn the_order_of_a_publisher_holds_on_other_nodes() -> Result<()> {
         if expected == [MESSAGES; 2] {
             break;
         }
-        let came = subscriber.next_message().await.with_context(|| format!("{expected:?} came"))?;
+        let came = subscriber.next_message().await.with_context(|| format!("received {expected:?}"))?;
         let from: usize = came.topic.as_str().trim_start_matches("order/").parse()?;
-        ensure!(came.payload == expected[from].to_string(), "{came:?} where {expected:?} are due");
+        ensure!(came.payload == expected[from].to_string(), "expected {expected:?}, got {came:?}");
         taken.send_modify(|taken| taken[from] += 1);
     }
     for sent in sending.join_all().await {
@@ -175,7 +175,7 @@ async fn the_order_of_a_publisher_holds_on_other_nodes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscriber_that_takes_nothing_holds_up_nobody_on_other_nodes() -> Result<()> {
+async fn a_stalled_subscriber_does_not_block_other_clients() -> Result<()> {
     let site = Site::start().await?;
     let mut stuck = site.client(1, "stuck").await?;
     stuck.subscribe_at("load/#", QoS::AtLeastOnce).await?;
@@ -183,21 +183,21 @@ async fn a_subscriber_that_takes_nothing_holds_up_nobody_on_other_nodes() -> Res
     healthy.subscribe_at("load/#", QoS::AtMostOnce).await?;
     let mut publisher = site.client(0, "publisher").await?;
     let begin = Instant::now();
-    // 64 MiB, of which the stuck one reads nothing.
+    // 64 MiB in total, none of which the stalled subscriber reads.
     for n in 0..1_024 {
         publish(&mut publisher, &message(&format!("load/{n}"), vec![0; 65_536], QoS::AtLeastOnce)?).await?;
         let came = healthy.next_message().await?;
         ensure!(came.topic.as_str() == format!("load/{n}"), "{came:?}");
     }
-    eprintln!("1,024 messages beside a stuck subscriber: {:?}", begin.elapsed());
+    eprintln!("1,024 messages with a stalled subscriber: {:?}", begin.elapsed());
     drop(stuck);
     site.lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// Although the answer waits for other nodes.
+/// The order must hold even though SUBACK is delayed until the other nodes have confirmed the subscription.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_retained_comes_after_suback() -> Result<()> {
+async fn retained_messages_arrive_after_suback() -> Result<()> {
     let site = Site::start().await?;
     let mut publisher = site.client(0, "publisher").await?;
     let Packet::Publish(plain) = message("kept/x", "old", QoS::AtLeastOnce)? else { unreachable!() };
@@ -206,14 +206,14 @@ async fn what_was_retained_comes_after_suback() -> Result<()> {
         let mut subscriber = site.client(0, "subscriber").await?;
         // SUBACK must be the next packet.
         subscriber.subscribe_at("kept/#", QoS::AtMostOnce).await?;
-        ensure!(subscriber.next_message().await?.payload == "old", "it is due");
+        ensure!(subscriber.next_message().await?.payload == "old", "expected the retained message");
     }
     site.lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_subscription_asks_for_holds_on_other_nodes() -> Result<()> {
+async fn subscription_options_apply_to_messages_from_other_nodes() -> Result<()> {
     let site = Site::start().await?;
     let mut publisher = site.client(0, "publisher").await?;
     let nobody = publish(&mut publisher, &message("asked/x", "early", QoS::AtLeastOnce)?).await?;

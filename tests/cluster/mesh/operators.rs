@@ -1,4 +1,4 @@
-//! Sessions on linked nodes, as an operator sees and ends them.
+//! An operator lists and disconnects sessions across linked nodes.
 
 use anyhow::{Context, Result, ensure};
 use revoq_mqtt::{QoS, ReasonCode};
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{NODES, PATIENCE, Site, message, publish};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_of_all_nodes_are_listed_and_ended_with_what_they_subscribe_to() -> Result<()> {
+async fn sessions_on_all_nodes_are_listed_and_disconnected_with_their_subscriptions() -> Result<()> {
     let site = Site::start().await?;
     let other = site.lab.issue("other").await?;
     let mut subscribers = Vec::new();
@@ -30,7 +30,7 @@ async fn sessions_of_all_nodes_are_listed_and_ended_with_what_they_subscribe_to(
         ensure!(items.iter().filter(is_it).count() == 1, "{name}: {sessions:#}");
     }
     ensure!(items.len() == NODES, "{sessions:#}");
-    ensure!(publish(&mut publisher, &news).await? == ReasonCode::Success, "it is heard");
+    ensure!(publish(&mut publisher, &news).await? == ReasonCode::Success, "the message has no subscribers");
 
     site.lab.revoqctl_ok(&["session", "disconnect", "--device", "device"]).await?;
     for mut subscriber in subscribers {
@@ -38,12 +38,12 @@ async fn sessions_of_all_nodes_are_listed_and_ended_with_what_they_subscribe_to(
         let end = subscriber.ended().await?;
         ensure!(matches!(end, End::Disconnect(_)), "{end:?}");
     }
-    ensure!(list().await?["items"] == Value::Array(Vec::new()), "all are gone");
+    ensure!(list().await?["items"] == Value::Array(Vec::new()), "some sessions remain");
     let unheard = async {
         while publish(&mut publisher, &news).await? != ReasonCode::NoMatchingSubscribers {}
         Ok::<_, anyhow::Error>(())
     };
-    timeout(PATIENCE, unheard).await.context("other nodes go on sending to those that are gone")??;
+    timeout(PATIENCE, unheard).await.context("other nodes still forward to disconnected clients")??;
     site.lab.cluster.shutdown().await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! SUBSCRIBE on one node beside PUBLISH on another: whatever is sent after SUBACK comes.
+//! SUBSCRIBE on one node races with PUBLISH on another. Every message sent after SUBACK must arrive.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,12 +11,13 @@ use tokio::task::JoinSet;
 
 use super::{NODES, Site, message, publish};
 
-/// In all lanes together.
+/// The total number of rounds across all lanes.
 const ROUNDS: usize = 10_000;
-/// Pairs of a subscriber and a publisher.
+/// The number of concurrent subscriber and publisher pairs.
 const LANES: usize = 8;
 
-/// How a subscriber asks for the topic of its lane: alone, by wildcards, by a filter that others use too, and as a group of one.
+/// The filter for a round, in turn: the exact topic, a wildcard, a wildcard that other lanes also use, and a
+/// shared subscription with one member.
 fn filter(lane: usize, round: usize) -> String {
     match round % 4 {
         0 => format!("race/{lane}"),
@@ -26,7 +27,8 @@ fn filter(lane: usize, round: usize) -> String {
     }
 }
 
-/// Counts up for ever, each number once the one before was acknowledged. `sent` is the last that may have left.
+/// Publishes increasing numbers forever, each after the previous one is acknowledged. `sent` is the highest
+/// number that may have been sent.
 async fn count_up(mut publisher: Client, topic: &str, sent: &AtomicUsize) -> Result<()> {
     loop {
         let number = sent.fetch_add(1, Ordering::SeqCst) + 1;
@@ -34,14 +36,14 @@ async fn count_up(mut publisher: Client, topic: &str, sent: &AtomicUsize) -> Res
     }
 }
 
-/// Sends SUBSCRIBE or UNSUBSCRIBE and waits for the answer. What is published meanwhile is passed over.
+/// Sends SUBSCRIBE or UNSUBSCRIBE and waits for the acknowledgement, skipping any PUBLISH packets.
 async fn ask(client: &mut Client, packet: &Packet) -> Result<()> {
     client.send(packet).await?;
     loop {
         match client.receive().await? {
             Packet::SubAck(_) | Packet::UnsubAck(_) => return Ok(()),
             Packet::Publish(_) => {}
-            other => bail!("an answer expected, not {other:?}"),
+            other => bail!("expected SUBACK or UNSUBACK, got {other:?}"),
         }
     }
 }
@@ -64,7 +66,8 @@ async fn unsubscribe(client: &mut Client, filter: &str) -> Result<()> {
     ask(client, &Packet::Unsubscribe(unsubscribe)).await
 }
 
-/// Subscribes while the numbers go by. The first that is sent after SUBACK must come, and before all that follow it.
+/// Subscribes repeatedly while the publisher counts. The first number sent after SUBACK must arrive, and
+/// before any higher number.
 async fn catch(mut subscriber: Client, lane: usize, topic: &str, sent: &AtomicUsize) -> Result<()> {
     for round in 0..ROUNDS / LANES {
         let filter = filter(lane, round);
@@ -72,12 +75,12 @@ async fn catch(mut subscriber: Client, lane: usize, topic: &str, sent: &AtomicUs
         let due = sent.load(Ordering::SeqCst) + 1;
         loop {
             let came = subscriber.next_message().await;
-            let came = came.with_context(|| format!("{filter}, round {round}: {due} did not come"))?;
+            let came = came.with_context(|| format!("{filter}, round {round}: {due} is missing"))?;
             if came.topic.as_str() != topic {
                 continue;
             }
             let number: usize = std::str::from_utf8(&came.payload)?.parse()?;
-            ensure!(number <= due, "{filter}, round {round}: {number} came, and {due} did not");
+            ensure!(number <= due, "{filter}, round {round}: {number} arrived before {due}");
             if number == due {
                 break;
             }
@@ -88,7 +91,7 @@ async fn catch(mut subscriber: Client, lane: usize, topic: &str, sent: &AtomicUs
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_published_after_suback_comes_from_every_node() -> Result<()> {
+async fn messages_published_after_suback_arrive_from_every_node() -> Result<()> {
     let site = Site::start().await?;
     let mut lanes = JoinSet::new();
     for lane in 0..LANES {

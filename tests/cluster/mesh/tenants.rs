@@ -1,4 +1,5 @@
-//! Tenants on the same nodes, with the same topics, groups and client ids: nothing crosses from one to the other.
+//! Tenants that share nodes and use the same topics, groups and client ids never receive each other's
+//! messages.
 
 use std::collections::BTreeSet;
 
@@ -8,16 +9,16 @@ use revoq_tests::{Client, Device};
 
 use super::{NODES, Site, message, publish, taken};
 
-/// Of each publisher.
+/// The number of messages per publisher.
 const MESSAGES: usize = 50;
 
 /// The clients of a tenant, one of each kind on every node.
 struct Tenant {
     name: &'static str,
     publishers: Vec<Client>,
-    /// They subscribe to everything.
+    /// Subscribers to `#`.
     listeners: Vec<Client>,
-    /// One group, whose members share everything.
+    /// The members of one shared subscription to `#`.
     members: Vec<Client>,
 }
 
@@ -36,7 +37,7 @@ impl Tenant {
         Ok(tenant)
     }
 
-    /// Each publisher says one more thing.
+    /// Publishes one message from each publisher.
     async fn publish(&mut self, number: usize) -> Result<()> {
         for (node, publisher) in self.publishers.iter_mut().enumerate() {
             let text = format!("{} {node} {number}", self.name);
@@ -45,7 +46,7 @@ impl Tenant {
         Ok(())
     }
 
-    /// Each listener hears everything once, and the group shares the same.
+    /// Checks that each listener, and the group as a whole, receives each of this tenant's messages once.
     async fn has_its_own(mut self) -> Result<()> {
         let said = (0..NODES).flat_map(|node| (0..MESSAGES).map(move |number| (node, number)));
         let said: BTreeSet<_> = said.map(|(node, number)| format!("{} {node} {number}", self.name)).collect();
@@ -56,14 +57,14 @@ impl Tenant {
     }
 }
 
-/// These clients together get everything that was said, once, and nothing else.
+/// Checks that `clients` together receive each message in `expected` once, and nothing else.
 async fn hear_all(clients: &mut [Client], said: &BTreeSet<String>) -> Result<()> {
     let mut heard = BTreeSet::new();
     while heard.len() < said.len() {
         for client in &mut *clients {
             for text in taken(client).await? {
                 ensure!(said.contains(&text), "{text:?} came from another tenant");
-                ensure!(heard.insert(text.clone()), "{text:?} came twice");
+                ensure!(heard.insert(text.clone()), "{text:?} arrived twice");
             }
         }
     }

@@ -9,7 +9,7 @@ use revoq_tests::{Client, Lab};
 
 use super::{PATIENCE, message, publish};
 
-/// A broker of another configuration than those of the cluster.
+/// Adds a broker node whose configuration differs from the rest of the cluster.
 async fn join(lab: &Lab, config: Config) -> Result<Broker> {
     let request = CreateJoinTokenRequest { kind: NodeKind::Broker.into(), uses: 1, ttl_ms: 600_000 };
     let token = ClusterClient::new(lab.channel(0)?).create_join_token(request).await?.into_inner().token;
@@ -30,7 +30,7 @@ async fn join(lab: &Lab, config: Config) -> Result<Broker> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_only_its_own_node_takes_from_clients_reaches_the_others() -> Result<()> {
+async fn a_message_above_another_nodes_packet_size_limit_still_reaches_it() -> Result<()> {
     const SIZE: u32 = 3 * 1024 * 1024;
     let lab = Lab::start(1, 1).await?;
     let mut config = Config::default();
@@ -40,7 +40,7 @@ async fn a_message_that_only_its_own_node_takes_from_clients_reaches_the_others(
     let mut subscriber = lab.connect(0, &device, "subscriber").await?;
     subscriber.subscribe("large/#").await?;
     let address = other.addresses().iter().find(|(kind, _)| *kind == ListenerKind::Tls);
-    let (_, address) = address.context("it serves MQTT over TLS")?;
+    let (_, address) = address.context("the node has a TLS listener")?;
     let tls = lab.tls(Some(&device.leaf))?;
     let publisher = Client::connect(*address, tls, Version::V5, "publisher").await?;
     let mut publisher = publisher.ok().context("the publisher is refused")?;
