@@ -11,7 +11,7 @@ use super::{layout, parts};
 use crate::error::Error;
 use crate::status::{REMEDY, http_code, said};
 
-/// A page.
+/// The result of a handler that returns HTML.
 pub(super) type Answer = Result<Html<String>, Problem>;
 
 pub(super) fn answer(markup: Markup) -> Answer {
@@ -84,16 +84,16 @@ rejections!(FormRejection, PathRejection, QueryRejection);
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let is_signed_out = self.status == StatusCode::UNAUTHORIZED;
-        let title = if is_signed_out { "Sign in" } else { "That didn't work" };
+        let title = if is_signed_out { "Sign in" } else { "Request failed" };
         let page = layout::bare(
             title,
             html! {
                 (self.part())
                 @if is_signed_out {
-                    p { "Run this where you administer the cluster, and open the link that it prints:" }
+                    p { "Run this command as an administrator, then open the link that it prints:" }
                     pre { code { "revoqctl console" } }
                 } @else {
-                    p { a href="/" { "Back to the beginning" } }
+                    p { a href="/" { "Back to the overview" } }
                 }
             },
         );

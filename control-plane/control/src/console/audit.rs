@@ -1,4 +1,4 @@
-//! The audit log, the newest entry first.
+//! The audit log page, newest entries first.
 
 use axum::extract::State;
 use maud::{Markup, html};
@@ -8,7 +8,7 @@ use revoq_view::AuditEntry;
 use serde::Deserialize;
 
 use super::answer::{Answer, Query, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, link, parts};
 use crate::access::Caller;
@@ -35,7 +35,7 @@ pub(super) async fn page(
     let found = console.api.operations.latest_audit(&browser.caller(), before, ROWS, text.trim()).await?;
     let older = found.until.to_string();
     let shown = found.entries.iter().map(|entry| AuditEntry::from(v1::AuditEntry::from(entry)));
-    answer(laid_out(
+    answer(render_page(
         Place::Audit,
         "Audit",
         &browser,
@@ -44,7 +44,7 @@ pub(super) async fn page(
                 label { "Actor, action or subject" input name="text" value=(text) maxlength="256"; }
                 button { "Show" }
             }
-            @if found.entries.is_empty() { (parts::empty("No entry has this text.", "")) }
+            @if found.entries.is_empty() { (parts::empty("No matching entries.", "")) }
             @else { (entries(shown)) }
             @if found.until > 1 { p { a href=(link::with("/audit", &[("text", &text), ("before", &older)])) { "Older" } } }
             p { a href="/audit/verify" { "Verify the log" } }
@@ -85,7 +85,7 @@ pub(super) fn subject(subject: &str) -> Markup {
 /// Verifies the hash chain of the newest entries.
 pub(super) async fn verify(State(console): State<Console>, browser: SignedIn) -> Answer {
     if matches!(browser.caller(), Caller::Administrator { tenant: Some(_), .. }) {
-        let text = "Only those who see the whole log can verify it: the hashes go through all entries.";
+        let text = "Verification requires cluster-wide access, because the hash chain spans all tenants.";
         return Err(Problem::new(axum::http::StatusCode::FORBIDDEN, text));
     }
     // This call also authorizes the caller to read the log.
@@ -110,7 +110,7 @@ pub(super) async fn verify(State(console): State<Console>, browser: SignedIn) ->
         Ok::<_, crate::error::Error>(Ok((after, hash)))
     });
     let verified = verified.await.map_err(|error| crate::error::Error::Unavailable(error.to_string()))??;
-    answer(laid_out(
+    answer(render_page(
         Place::Audit,
         "Verify the audit log",
         &browser,
@@ -118,13 +118,13 @@ pub(super) async fn verify(State(console): State<Console>, browser: SignedIn) ->
             @match verified {
                 Ok((number, hash)) => {
                     p .good-news role="status" {
-                        "Nothing was changed, removed or moved in the last " (last - first) " entries."
+                        "The last " (last - first) " entries are intact: none was modified, removed or reordered."
                     }
                     (parts::facts(&[
                         ("Last entry", html! { (number) }),
-                        ("Its hash", html! { code .text { (revoq_view::hex(&hash)) } }),
+                        ("Hash", html! { code .text { (revoq_view::hex(&hash)) } }),
                     ]))
-                    p { "Whoever keeps this hash can prove later that the log up to here is still the same:" }
+                    p { "Save this hash to prove later that the log up to this entry is unchanged. To verify the whole log, run:" }
                     pre { code { "revoqctl audit verify" } }
                 },
                 Err(fault) => p .problem role="alert" { (super::answer::sentence(&fault.to_string())) },

@@ -11,7 +11,7 @@ use revoq_view::{TransitionResult, plural};
 use serde::Deserialize;
 
 use super::answer::{Answer, Form, Query, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, fence, link, parts};
 use crate::access::Caller;
@@ -64,7 +64,7 @@ pub(super) fn address(transition: &str, kind: &str, tenant: &str, name: &str) ->
 }
 
 impl Kind {
-    /// Its name in a URL.
+    /// Returns the value of the `kind` query parameter.
     fn name(self) -> &'static str {
         match self {
             Kind::Device => "device",
@@ -91,20 +91,21 @@ impl Transition {
     /// The button label.
     fn verb(self) -> &'static str {
         match self {
-            Transition::Suspend => "Stop",
-            Transition::Reactivate => "Let in again",
+            Transition::Suspend => "Suspend",
+            Transition::Reactivate => "Reactivate",
             Transition::Revoke => "Revoke",
             Transition::Delete => "Delete",
         }
     }
 
+    /// Explains the consequence, for the preview page.
     fn meaning(self) -> &'static str {
         match self {
-            Transition::Suspend => "It is cut off, and refused until you let it in again.",
-            Transition::Reactivate => "It may connect again.",
-            Transition::Revoke => "It is cut off for good. This can't be undone.",
+            Transition::Suspend => "Affected clients are refused until you undo the suspension.",
+            Transition::Reactivate => "Affected clients can connect again.",
+            Transition::Revoke => "Revocation is permanent and cannot be undone.",
             Transition::Delete => {
-                "It is cut off for good, and is not in lists any more. This can't be undone."
+                "Deletion is permanent and cannot be undone. Deleted items no longer appear in lists."
             }
         }
     }
@@ -122,7 +123,7 @@ impl Change {
             Kind::Tenant => Selector::Tenant(name),
             Kind::Label => {
                 let (key, value) = name.split_once('=').ok_or_else(|| {
-                    Problem::new(StatusCode::BAD_REQUEST, "A label has the form key=value.")
+                    Problem::new(StatusCode::BAD_REQUEST, "A label must have the form key=value.")
                 })?;
                 let label = Some(v1::Label { key: key.to_owned(), value: value.to_owned() });
                 Selector::Label(v1::DeviceLabel { tenant, label })
@@ -138,7 +139,7 @@ impl Change {
             Kind::Token => format!("token {}", self.name),
             Kind::Authority => format!("authority {}", self.name),
             Kind::Tenant => format!("tenant {}", self.name),
-            Kind::Label => format!("all devices with {}", self.name),
+            Kind::Label => format!("all devices with label {}", self.name),
         }
     }
 
@@ -193,28 +194,29 @@ pub(super) async fn page(
             (form(change.transition, &back(&headers)))
         }
     };
-    answer(laid_out(Place::Devices, &format!("{verb} {subject}?"), &browser, content))
+    answer(render_page(Place::Devices, &format!("{verb} {subject}?"), &browser, content))
 }
 
 fn effect(change: &Change, rehearsed: v1::TransitionResponse) -> Markup {
     let done = TransitionResult::new(String::new(), String::new(), "credential", true, rehearsed);
     let total = done.sessions.iter().map(|node| node.sessions).sum::<u64>();
     let rows = done.sessions.iter().map(|node| [parts::cell(&node.node_name), parts::cell(node.sessions)]);
-    let verb = if change.transition == Transition::Reactivate { "can be used again" } else { "stop working" };
+    let verb =
+        if change.transition == Transition::Reactivate { "will work again" } else { "will stop working" };
     html! {
         p #effect .lead {
-            (plural(done.credentials, "credential")) " " @if done.credentials == 1 { (verb.replace("stop", "stops")) } @else { (verb) }
-            @if change.transition != Transition::Reactivate { ", " (plural(total, "session")) @if total == 1 { " is" } @else { " are" } " cut" }
+            (plural(done.credentials, "credential")) " " (verb)
+            @if change.transition != Transition::Reactivate { " and " (plural(total, "session")) " will be cut" }
             "."
         }
         @if done.credentials == 0 && done.unchanged > 0 {
-            p { "No credential changes its state. Continue to see whether every broker node has confirmed that state." }
+            p { "No credential will change state. Continue to check that every broker node has confirmed the current state." }
         }
         (parts::warnings(&done.warnings))
-        @if total > 0 { (parts::table("Sessions that are cut", ["Broker node", "Sessions"], rows)) }
+        @if total > 0 { (parts::table("Sessions that will be cut", ["Broker node", "Sessions"], rows)) }
         @if let Some(away @ 1..) = done.sessions_away {
-            p { (plural(away, "kept session")) " of absent clients " @if away == 1 { "is" } @else { "are" } " discarded, with "
-                (plural(done.messages_waiting.unwrap_or(0), "waiting message")) "." }
+            p { (plural(away, "persistent session")) " of offline clients will be discarded, with "
+                (plural(done.messages_waiting.unwrap_or(0), "queued message")) "." }
         }
     }
 }
@@ -227,9 +229,9 @@ async fn bound(console: &Console, caller: Caller) -> Result<Markup, Problem> {
     let (lease, grace) = (value("lease"), value("stale_grace"));
     Ok(html! {
         p {
-            "This takes milliseconds. A broker node that can't be reached "
-            @if grace == "never" { "goes on with its sessions until it is reached, because the setting " code { "stale_grace" } " is " code { "never" } "." }
-            @else { "ends its sessions by itself when its lease (" (lease) ") and its grace (" (grace) ") are over." }
+            "The change normally takes effect within milliseconds. An unreachable broker node "
+            @if grace == "never" { "keeps serving its sessions until it is reachable again, because the setting " code { "stale_grace" } " is " code { "never" } "." }
+            @else { "ends its sessions when its lease (" (lease) ") and grace period (" (grace) ") have expired." }
         }
     })
 }
@@ -242,11 +244,11 @@ fn form(transition: Transition, back: &str) -> Markup {
                 label {
                     "Reason"
                     select name="reason" {
-                        option value="unspecified" { "none in particular" }
-                        option value="keyCompromise" { "the key is in wrong hands" }
-                        option value="superseded" { "replaced by another credential" }
-                        option value="cessationOfOperation" { "out of service" }
-                        option value="privilegeWithdrawn" { "its owner may not use it any more" }
+                        option value="unspecified" { "Unspecified" }
+                        option value="keyCompromise" { "Key compromised" }
+                        option value="superseded" { "Superseded by another credential" }
+                        option value="cessationOfOperation" { "No longer in service" }
+                        option value="privilegeWithdrawn" { "Privilege withdrawn" }
                     }
                 }
             }

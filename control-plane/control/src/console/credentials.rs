@@ -9,7 +9,7 @@ use revoq_view::{Authority, Certificate, Setting};
 use serde::Deserialize;
 
 use super::answer::{Answer, Path, Query, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, change, link, parts};
 use crate::api::ask;
@@ -39,16 +39,16 @@ pub(super) async fn page(
     let settings = |request| v1::settings_server::Settings::list(&console.api, request);
     let settings = ask(browser.caller(), v1::ListSettingsRequest {}, settings).await?.settings;
     let required = settings.into_iter().map(Setting::from).find(|one| one.key == "client_certificate");
-    answer(laid_out(
+    answer(render_page(
         Place::Credentials,
         "Credentials",
         &browser,
         html! {
             section {
-                h2 { "For devices" }
-                p { "With this certificate a device checks that it talks to your broker nodes:" }
+                h2 { "Device setup" }
+                p { "Devices use this root certificate to verify your broker nodes:" }
                 p .actions {
-                    a .button href="/root/-/-/ca.pem" download="ca.pem" { "Get root certificate" }
+                    a .button href="/root/-/-/ca.pem" download="ca.pem" { "Download root certificate" }
                     a .button href=(link::with("/issue", &[("tenant", &tenants.current)])) { "Issue a certificate" }
                 }
             }
@@ -120,7 +120,7 @@ async fn certificates(
     let heads = ["Device", "Certificate", "State", "Last used", "Valid until", "Change"];
     let values = [("tenant", tenant), ("state", wanted.state.as_str())];
     Ok(html! {
-        @if all.is_empty() { (parts::empty("There is none. To give a device one:", "revoqctl certificate issue DEVICE")) }
+        @if all.is_empty() { (parts::empty("No certificates found. To issue one:", "revoqctl certificate issue DEVICE")) }
         @else { (parts::table("Certificates", heads, rows)) }
         (parts::more("/credentials", &values, &found.next_page_token))
     })
@@ -130,8 +130,8 @@ async fn certificates(
 fn switch(setting: &Setting) -> Markup {
     html! {
         section {
-            h2 { "Clients must show a certificate" }
-            p { "Now: " strong { (setting.value) } "." }
+            h2 { "Client certificates" }
+            p { "Current setting: " strong { (setting.value) } "." }
             p .actions {
                 @for (value, text) in [("required", "Required"), ("optional", "Optional"), ("off", "Off")] {
                     @if value != setting.value {
@@ -165,7 +165,7 @@ fn listed(authorities: &[Authority]) -> Markup {
     let heads = ["Name", "State", "Kind", "Valid until", "Root certificate", "Change"];
     match authorities.is_empty() {
         true => parts::empty(
-            "There is none yet. The first certificate makes one, or:",
+            "No authorities yet. Issuing the first certificate creates one, or run:",
             "revoqctl authority create NAME",
         ),
         false => parts::table("Authorities", heads, rows),

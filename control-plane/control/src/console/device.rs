@@ -11,7 +11,7 @@ use revoq_proto::v1::selector::Selector;
 use revoq_view::{Device, DeviceDetails, Explanation, Refusal, SessionList, Timestamp};
 
 use super::answer::{Answer, Path, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::why::why;
 use super::{Console, Problem, change, link, live, parts};
@@ -31,7 +31,7 @@ pub(super) async fn page(
 ) -> Answer {
     let now = device(&console, &browser.caller(), (&tenant, &name), live::AT_ONCE).await?;
     let follow = format!("/live{}", link::device(&tenant, &name));
-    answer(laid_out(Place::Devices, &name, &browser, html! { div data-live=(follow) { (now) } }))
+    answer(render_page(Place::Devices, &name, &browser, html! { div data-live=(follow) { (now) } }))
 }
 
 pub(super) async fn live(
@@ -72,7 +72,7 @@ async fn device(
     let refused = refused?.map(|all| all.refusals).unwrap_or_default().into_iter().filter(is_its);
     let refused: Vec<_> = refused.take(REFUSALS_SHOWN).map(Refusal::from).collect();
     let now = console.api.operations.now();
-    let asked = || (false, "Asking the broker nodes whether it is connected …".to_owned());
+    let asked = || (false, "Checking the connection status …".to_owned());
     let (of, named) = (tenant.parse().map_err(Error::from)?, name.parse().map_err(Error::from)?);
     let verdicts = console.api.operations.device_verdicts(caller, of, named).await?;
     let why = |sessions| why((&device.device.state, &verdicts), sessions, refused.first(), now);
@@ -93,16 +93,16 @@ fn actions(device: &Device) -> Markup {
     html! {
         p .actions {
             @if device.state == "active" {
-                a .button .danger #stop href=(change("suspend")) { "Stop this device" }
-                a .button href=(change("revoke")) { "Revoke for good" }
+                a .button .danger #stop href=(change("suspend")) { "Suspend this device" }
+                a .button href=(change("revoke")) { "Revoke permanently" }
             } @else if device.state == "suspended" {
-                a .button #start href=(change("reactivate")) { "Let it in again" }
-                a .button href=(change("revoke")) { "Revoke for good" }
+                a .button #start href=(change("reactivate")) { "Reactivate this device" }
+                a .button href=(change("revoke")) { "Revoke permanently" }
             }
             a .button href=(link::with("/issue", &[("tenant", &device.tenant), ("device", &device.name)])) {
                 "Issue a certificate"
             }
-            a .button href={ "/values/" (link::escaped(&device.tenant)) "/" (link::escaped(&device.name)) } { "See what it sends" }
+            a .button href={ "/values/" (link::escaped(&device.tenant)) "/" (link::escaped(&device.name)) } { "Live data" }
         }
     }
 }
@@ -153,7 +153,7 @@ fn credentials(device: &DeviceDetails) -> Markup {
     html! {
         section {
             h2 { "Credentials" }
-            @if is_empty { (parts::empty("It has none yet, and can't connect with one.", "")) }
+            @if is_empty { (parts::empty("This device has no credentials yet.", "")) }
             @else { (parts::table("Credentials", ["Kind", "Name", "State", "Last used", "Valid until", "Change"], rows)) }
         }
     }
@@ -173,7 +173,7 @@ async fn checks(console: &Console, caller: &Caller, device: &DeviceDetails) -> R
     });
     Ok(html! {
         section {
-            h2 { "Would certificate " (parts::short(&latest.id)) " be let in?" }
+            h2 { "Would certificate " (parts::short(&latest.id)) " be accepted?" }
             (parts::table("Checks", ["Check", "Finding", "Result"], rows))
         }
     })
@@ -189,11 +189,11 @@ fn connected(sessions: &SessionList) -> Markup {
         @if !sessions.items.is_empty() {
             section {
                 h2 { "Sessions" }
-                (parts::table("Sessions", ["Client", "Broker node", "From", "Protocol", "Since"], rows))
+                (parts::table("Sessions", ["Client", "Broker node", "Address", "Protocol", "Connected since"], rows))
             }
         }
         @if !sessions.missing.is_empty() {
-            p .warning { "These broker nodes don't answer, and may have sessions of it: " (sessions.missing.join(", ")) "." }
+            p .warning { "These broker nodes did not respond and may have more sessions of this device: " (sessions.missing.join(", ")) "." }
         }
     }
 }
@@ -205,8 +205,8 @@ fn refusals(refused: &[Refusal]) -> Markup {
     });
     html! {
         section {
-            h2 { "Last refusals" }
-            (parts::table("Last refusals", ["Time", "Cause", "Broker node", "From"], rows))
+            h2 { "Recent refusals" }
+            (parts::table("Recent refusals", ["Time", "Cause", "Broker node", "Address"], rows))
         }
     }
 }

@@ -8,7 +8,7 @@ use revoq_view::Device;
 use serde::Deserialize;
 
 use super::answer::{Answer, Query, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, link, parts};
 use crate::api::ask;
@@ -59,7 +59,7 @@ pub(super) async fn page(
             parts::time(device.created),
         ]
     });
-    answer(laid_out(
+    answer(render_page(
         Place::Devices,
         "Devices",
         &browser,
@@ -71,7 +71,7 @@ pub(super) async fn page(
             }
             @if devices.is_empty() {
                 (parts::empty(
-                    if label.is_empty() { "There is no device yet. A device is made with its first certificate:" }
+                    if label.is_empty() { "No devices yet. Issuing a certificate creates its device:" }
                     else { "No device has this label." },
                     if label.is_empty() { "revoqctl certificate issue DEVICE" } else { "" },
                 ))

@@ -11,7 +11,7 @@ use revoq_proto::v1::credentials_server::Credentials as _;
 use revoq_view::{AuditEntry, Fence, FenceNode, plural};
 
 use super::answer::{Answer, Path, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, audit, live, parts};
 use crate::access::Caller;
@@ -25,7 +25,7 @@ pub(super) async fn page(
     with_warnings(&console, &browser, revision, &[]).await
 }
 
-/// The page of a fence, below the warnings of the change that was just made.
+/// Renders the fence page, with the warnings of the change that was just made at the top.
 pub(super) async fn with_warnings(
     console: &Console,
     browser: &SignedIn,
@@ -37,7 +37,7 @@ pub(super) async fn with_warnings(
     let changes: Vec<_> = changes.iter().map(|entry| AuditEntry::from(v1::AuditEntry::from(entry))).collect();
     let (now, goes_on) = fence(console, &caller, revision).await?;
     let follow = goes_on.then(|| format!("/live/fences/{revision}"));
-    answer(laid_out(
+    answer(render_page(
         Place::Audit,
         &format!("Revision {revision}"),
         browser,
@@ -76,7 +76,7 @@ async fn fence(console: &Console, caller: &Caller, revision: u64) -> Result<(Mar
     let update = update.ok_or_else(|| {
         Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
-            "The leader of the replicas is moving. This page tries again.",
+            "The control plane is changing leader. This page retries automatically.",
         )
     })?;
     let goes_on = !update.complete;
@@ -94,11 +94,11 @@ fn sentence(fence: &Fence, goes_on: bool) -> String {
     let (nodes, unsettled) = (fence.nodes.len() as u64, fence.unsettled() as u64);
     let cut = fence.nodes.iter().map(|node| node.sessions_cut).sum::<u64>();
     match (nodes, unsettled) {
-        (0, _) => "Effective: there is no broker node.".to_owned(),
+        (0, _) => "Effective: the cluster has no broker nodes.".to_owned(),
         (_, 0) => format!("Effective everywhere: {} cut.", plural(cut, "session")),
         _ if goes_on => format!("Waiting for {unsettled} of {}.", plural(nodes, "broker node")),
         _ => format!(
-            "Not confirmed by {}, which may go on with sessions until reached.",
+            "Not confirmed by {}, which may keep serving sessions while unreachable.",
             plural(unsettled, "broker node")
         ),
     }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sentences() {
+    fn the_summary_describes_the_state_of_the_fence() {
         let node =
             |state: FenceState| v1::FenceNode { state: state.into(), sessions_cut: 2, ..Default::default() };
         let says = |states: &[FenceState], complete| {
@@ -138,10 +138,10 @@ mod tests {
             sentence(&Fence::from(v1::FenceUpdate { revision: 1, nodes, complete }), !complete)
         };
         use FenceState::{Confirmed, Fenced, Unconfirmed, Waiting};
-        assert_eq!(says(&[], true), "Effective: there is no broker node.");
+        assert_eq!(says(&[], true), "Effective: the cluster has no broker nodes.");
         assert_eq!(says(&[Confirmed, Fenced], true), "Effective everywhere: 4 sessions cut.");
         assert_eq!(says(&[Confirmed, Waiting], false), "Waiting for 1 of 2 broker nodes.");
-        let text = "Not confirmed by 1 broker node, which may go on with sessions until reached.";
+        let text = "Not confirmed by 1 broker node, which may keep serving sessions while unreachable.";
         assert_eq!(says(&[Confirmed, Unconfirmed], true), text);
         assert_eq!([0, 1_250, 100].map(milliseconds), ["", "1.2 ms", "0.1 ms"]);
     }

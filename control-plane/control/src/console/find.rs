@@ -9,7 +9,7 @@ use revoq_view::{Device, SessionList};
 use serde::Deserialize;
 
 use super::answer::{Answer, Query, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, link, parts};
 use crate::access::Caller;
@@ -118,15 +118,15 @@ fn results(
     (devices, owners, sessions): (&[Device], &[Owner], &SessionList),
 ) -> Answer {
     let is_empty = devices.is_empty() && owners.is_empty() && sessions.items.is_empty();
-    answer(laid_out(
+    answer(render_page(
         Place::Devices,
-        &format!("Found for “{sought}”"),
+        &format!("Results for “{sought}”"),
         browser,
         html! {
             @if is_empty {
                 (parts::empty(
-                    "Nothing has this name. Names of devices are found by how they begin, in upper and lower case as they are written; \
-                     everything else by its whole name. In another tenant: TENANT/NAME.",
+                    "No results. Device names match by case-sensitive prefix; other names must match exactly. \
+                     To search another tenant, enter TENANT/NAME.",
                     "",
                 ))
             }
@@ -140,10 +140,10 @@ fn results(
                     ul {
                         @for session in &sessions.items {
                             li {
-                                (session.client_id) " at " (session.node_name) ", "
+                                (session.client_id) " on " (session.node_name) ", "
                                 @match &session.device {
                                     Some(device) => (parts::device(&session.tenant, device)),
-                                    None => "without a credential",
+                                    None => "anonymous",
                                 }
                             }
                         }

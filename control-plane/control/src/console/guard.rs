@@ -42,8 +42,8 @@ fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), P
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let host = text(header::HOST).and_then(|host| host.parse::<Authority>().ok());
     let Some(host) = host.filter(|host| is_ours(hosts, host.host())) else {
-        let remedy = "This console isn't served under this name. Add the name to `console_hosts` in the configuration \
-                      of the replicas, or open the console as localhost.";
+        let remedy = "The console does not accept this host name. Add it to `console_hosts` in the \
+                      configuration of each replica, or open the console through localhost.";
         return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, remedy));
     };
     if matches!(*method, Method::GET | Method::HEAD) {
@@ -53,7 +53,7 @@ fn check(hosts: &[String], method: &Method, headers: &HeaderMap) -> Result<(), P
     if from.is_some_and(|from| from.eq_ignore_ascii_case(host.as_str())) {
         return Ok(());
     }
-    Err(Problem::new(StatusCode::FORBIDDEN, "This was asked for by another site. Nothing was changed."))
+    Err(Problem::new(StatusCode::FORBIDDEN, "Cross-site request rejected. Nothing was changed."))
 }
 
 fn is_ours(hosts: &[String], host: &str) -> bool {
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_ours() {
+    fn only_loopback_and_configured_hosts_are_accepted() {
         for host in ["localhost:1", "127.0.0.1:9442", "[::1]:9442", "revoq.example", "revoq.example:8443"] {
             assert_eq!(answer(&Method::GET, host, None), None, "{host}");
         }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_our_pages_change_something() {
+    fn cross_origin_posts_are_rejected() {
         let post = |origin| answer(&Method::POST, "localhost:9442", origin);
         assert_eq!(post(Some("https://localhost:9442")), None);
         for origin in [None, Some("null"), Some("https://evil.example"), Some("https://localhost:9443")] {

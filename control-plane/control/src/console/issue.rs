@@ -13,7 +13,7 @@ use revoq_view::Issued;
 use serde::Deserialize;
 
 use super::answer::{Answer, Form, Query, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, link, parts};
 use crate::api::ask;
@@ -49,7 +49,7 @@ pub(super) async fn page(
     Query(For { tenant, device }): Query<For>,
 ) -> Answer {
     let tenants = console.tenants(&browser, &tenant).await?;
-    answer(laid_out(
+    answer(render_page(
         Place::Devices,
         "Issue a certificate",
         &browser,
@@ -59,12 +59,12 @@ pub(super) async fn page(
                 label { "Device" input name="device" value=(device) required maxlength="512"; }
                 label { "Valid for" input name="valid_for" placeholder="365d" pattern="[0-9. a-z]*" maxlength="32"; }
                 details {
-                    summary { "The device has made a key itself" }
-                    label { "Its signing request (PEM)" textarea name="csr" rows="6" placeholder="-----BEGIN CERTIFICATE REQUEST-----" {} }
+                    summary { "Use a key that the device generated" }
+                    label { "Certificate signing request (PEM)" textarea name="csr" rows="6" placeholder="-----BEGIN CERTIFICATE REQUEST-----" {} }
                 }
                 details {
-                    summary { "One PKCS#12 file instead of PEM files" }
-                    label { "Password of the file" input type="password" name="password" minlength=(PASSWORD_CHARACTERS_MIN) autocomplete="new-password"; }
+                    summary { "Download a PKCS#12 file instead of PEM files" }
+                    label { "File password" input type="password" name="password" minlength=(PASSWORD_CHARACTERS_MIN) autocomplete="new-password"; }
                 }
                 div .actions { button { "Issue" } }
             }
@@ -84,7 +84,7 @@ pub(super) async fn issue(
     if headers.contains_key("x-part") {
         return answer(issued);
     }
-    answer(laid_out(Place::Devices, "Issued", &browser, issued))
+    answer(render_page(Place::Devices, "Certificate issued", &browser, issued))
 }
 
 async fn files(console: &Console, browser: &SignedIn, wanted: Wanted) -> Result<Markup, Problem> {
@@ -107,7 +107,7 @@ async fn files(console: &Console, browser: &SignedIn, wanted: Wanted) -> Result<
         false => Some(pkcs12(&response, &password)?),
     };
     let issued = Issued::new(response)
-        .ok_or_else(|| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The answer has no certificate."))?;
+        .ok_or_else(|| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "The response has no certificate."))?;
     Ok(result(&issued, &root, bundle.as_deref()))
 }
 
@@ -115,11 +115,11 @@ fn result(issued: &Issued, root: &str, bundle: Option<&[u8]>) -> Markup {
     let certificate = &issued.certificate;
     html! {
         section .issued {
-            h2 { "Certificate of " a href=(link::device(&certificate.tenant, &certificate.device)) { (certificate.device) } }
-            p { "It is valid until " (parts::time(certificate.not_after)) "." }
+            h2 { "Certificate for " a href=(link::device(&certificate.tenant, &certificate.device)) { (certificate.device) } }
+            p { "Valid until " (parts::time(certificate.not_after)) "." }
             @for remark in issued.remarks() { p { (super::answer::sentence(&remark)) } }
             @if issued.key_pem.is_some() {
-                p .warning { "Save the key now. It is stored nowhere, and is gone when you leave this page." }
+                p .warning { "Save the private key now. It is not stored, and you cannot download it after leaving this page." }
             }
             p .actions {
                 (parts::download("ca.pem", root.as_bytes()))
@@ -131,7 +131,7 @@ fn result(issued: &Issued, root: &str, bundle: Option<&[u8]>) -> Markup {
                 }
             }
             @if bundle.is_none() {
-                p { "With them a client connects:" }
+                p { "To connect with these files:" }
                 pre { code { "mosquitto_pub -h BROKER -p 8883 --cafile ca.pem --cert client.crt --key client.key -t test -m hello" } }
             }
         }
@@ -143,9 +143,9 @@ fn check(csr: &str, password: &str) -> Result<(), Problem> {
     match password.chars().count() {
         0 => Ok(()),
         _ if !csr.trim().is_empty() => {
-            wrong("A PKCS#12 file holds the key. Here the device has it: leave the password out.")
+            wrong("A PKCS#12 file needs the private key. With a signing request, leave the password empty.")
         }
-        1..PASSWORD_CHARACTERS_MIN => wrong("The password of the file needs at least 8 characters."),
+        1..PASSWORD_CHARACTERS_MIN => wrong("The file password must have at least 8 characters."),
         _ => Ok(()),
     }
 }
@@ -156,14 +156,14 @@ pub(super) fn ttl(text: &str) -> Result<u64, Problem> {
         return Ok(0);
     }
     let time = duration::parse(text.trim()).map_err(|error| {
-        Problem::new(StatusCode::BAD_REQUEST, format!("“Valid for” is not a time such as 365d: {error}."))
+        Problem::new(StatusCode::BAD_REQUEST, format!("“Valid for” must be a duration like 365d: {error}."))
     })?;
     Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
 }
 
 fn pkcs12(response: &v1::IssueCertificateResponse, password: &str) -> Result<Vec<u8>, Problem> {
     let failed = |error: p12_keystore::error::Error| {
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("The PKCS#12 file can't be made: {error}."))
+        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("Cannot create the PKCS#12 file: {error}."))
     };
     let chain = response.chain.iter().map(|der| Certificate::from_der(der));
     let chain = chain.collect::<Result<Vec<_>, _>>().map_err(failed)?;

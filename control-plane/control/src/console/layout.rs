@@ -19,17 +19,17 @@ pub(super) enum Place {
 }
 
 const MENU: [(Place, &str, &str); 8] = [
-    (Place::Now, "/", "Now"),
+    (Place::Now, "/", "Overview"),
     (Place::Devices, "/devices", "Devices"),
     (Place::Credentials, "/credentials", "Credentials"),
     (Place::Nodes, "/nodes", "Nodes"),
     (Place::Audit, "/audit", "Audit"),
     (Place::Policies, "/policies", "Policies"),
     (Place::Settings, "/settings", "Settings"),
-    (Place::Access, "/access", "Access"),
+    (Place::Access, "/access", "API tokens"),
 ];
 
-/// A page of the console.
+/// Renders a page with the header and the menu.
 pub(super) fn page(place: Place, title: &str, browser: &SignedIn, content: Markup) -> Markup {
     let caller = browser.caller();
     let is_bound = matches!(&caller, Caller::Administrator { tenant: Some(_), .. });
@@ -56,12 +56,12 @@ pub(super) fn page(place: Place, title: &str, browser: &SignedIn, content: Marku
     whole(title, top, content)
 }
 
-/// A page without navigation, for errors and signed-out visitors.
+/// Renders a page without navigation, for errors and signed-out visitors.
 pub(super) fn bare(title: &str, content: Markup) -> Markup {
     whole(title, html! { header { a .brand href="/" { "Revoq" } } }, content)
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "both are made where they are given")]
+#[expect(clippy::needless_pass_by_value, reason = "callers pass temporaries")]
 fn whole(title: &str, top: Markup, content: Markup) -> Markup {
     html! {
         (DOCTYPE)
@@ -76,7 +76,7 @@ fn whole(title: &str, top: Markup, content: Markup) -> Markup {
                 script src="/console.js" defer {}
             }
             body {
-                a .skip href="#main" { "Skip to the content" }
+                a .skip href="#main" { "Skip to content" }
                 (top)
                 main #main { h1 { (title) } (content) }
             }

@@ -10,7 +10,7 @@ pub(super) fn escaped(text: &str) -> impl std::fmt::Display + '_ {
     utf8_percent_encode(text, ESCAPED)
 }
 
-/// The page of a device.
+/// Returns the URL of a device's page.
 pub(super) fn device(tenant: &str, name: &str) -> String {
     format!("/devices/{}/{}", escaped(tenant), escaped(name))
 }
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_stay_one_part_of_an_address() {
+    fn path_segments_and_query_values_are_percent_encoded() {
         assert_eq!(device("default", "Pumpe 7/ä?"), "/devices/default/Pumpe%207%2F%C3%A4%3F");
         assert_eq!(with("/devices", &[("label", "a=b&c"), ("cursor", "")]), "/devices?label=a%3Db%26c");
         assert_eq!(with("/devices", &[]), "/devices");

@@ -108,7 +108,7 @@ pub(super) fn pass_on(
 }
 
 fn no_seat() -> Response {
-    let text = "Too many pages follow the cluster at the moment. Reload this one for news.";
+    let text = "Too many pages are receiving live updates. Reload this page to refresh it.";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).into_response()
 }
 

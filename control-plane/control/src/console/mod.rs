@@ -43,7 +43,7 @@ use crate::metrics::Metrics;
 use answer::Problem;
 pub(crate) use live::Seats;
 
-/// The largest form holds a signing request.
+/// The size limit of a request body. The largest form holds a signing request.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
 /// The handlers' shared state.
@@ -88,7 +88,7 @@ pub(crate) fn router(console: Console) -> Router {
         .route("/access/{name}/remove", post(programs::remove))
         .route("/console.css", get(async || asset("text/css", include_str!("style.css"))))
         .route("/console.js", get(async || asset("text/javascript", include_str!("script.js"))))
-        .fallback(async || Problem::new(StatusCode::NOT_FOUND, "There is no such page."))
+        .fallback(async || Problem::new(StatusCode::NOT_FOUND, "Page not found."))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state(console.clone(), guard::guard))
         .with_state(console)

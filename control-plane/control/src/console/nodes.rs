@@ -7,7 +7,7 @@ use revoq_proto::v1::cluster_server::Cluster as _;
 use revoq_view::{Node, Status};
 
 use super::answer::{Answer, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, parts};
 use crate::api::ask;
@@ -43,14 +43,14 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
         let lag = member.lag.map_or("unknown".to_owned(), parts::grouped);
         [parts::cell(&member.group), parts::cell(&member.name), parts::state(&member.role), parts::cell(lag)]
     });
-    answer(laid_out(
+    answer(render_page(
         Place::Nodes,
         "Nodes",
         &browser,
         html! {
             section {
                 h2 { "Broker nodes" }
-                @if brokers.is_empty() { (parts::empty("None has joined yet. This gives a token to join with:", "revoqctl cluster join --kind broker")) }
+                @if brokers.is_empty() { (parts::empty("No broker node has joined yet. To create a join token:", "revoqctl cluster join --kind broker")) }
                 @else { (parts::table("Broker nodes", ["Name", "State", "Sessions", "Address", "Joined", "No link to"], serving)) }
             }
             section {
@@ -63,7 +63,7 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
                 (parts::table("Raft groups", ["Group", "Replica", "Role", "Entries behind"], members))
                 @if let Some(text) = status.safe_to_stop_text() { p { "Safe to stop a replica: " (text) } }
             }
-            p { "To take a broker node out of service without a storm:" }
+            p { "To take a broker node out of service without a reconnect storm:" }
             pre { code { "revoqctl node drain NAME" } }
         },
     ))

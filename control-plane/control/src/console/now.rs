@@ -14,7 +14,7 @@ use revoq_proto::v1::sessions_server::Sessions as _;
 use revoq_view::{AuditEntry, Refusal, Status, plural};
 
 use super::answer::{Answer, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, audit, live, parts};
 use crate::access::Caller;
@@ -28,7 +28,7 @@ const FENCES_MAX: usize = 20;
 
 pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> Answer {
     let now = now(&console, &browser.caller(), live::AT_ONCE).await?;
-    answer(laid_out(Place::Now, "Now", &browser, html! { div data-live="/live/now" { (now) } }))
+    answer(render_page(Place::Now, "Overview", &browser, html! { div data-live="/live/now" { (now) } }))
 }
 
 pub(super) async fn live(State(console): State<Console>, browser: SignedIn) -> Response {
@@ -56,13 +56,13 @@ async fn now(console: &Console, caller: &Caller, patience: Duration) -> Result<M
     Ok(html! {
         @match figures? {
             Some(figures) => (figures),
-            None => p { "Asking the nodes …" },
+            None => p { "Loading the cluster status …" },
         }
         section {
             h2 { "Refused clients" }
             @match refusals {
                 Some(refusals) => (causes(&refusals, console.api.operations.now())),
-                None => p { "Asking the broker nodes …" },
+                None => p { "Querying the broker nodes …" },
             }
         }
         section {
@@ -93,7 +93,7 @@ async fn cluster(console: &Console, caller: &Caller) -> Result<Markup, Problem> 
         ul .figures {
             (figure("/devices", sessions, "session"))
             (figure("/devices", status.devices, "device"))
-            li { a href="/nodes" { strong { (serving) " of " (brokers.count()) } " broker nodes serve" } }
+            li { a href="/nodes" { strong { (serving) " of " (brokers.count()) } " broker nodes serving" } }
             (figure("/credentials", status.denied, "denied credential"))
         }
         @if !running.is_empty() { (fences(&running)) }
@@ -141,7 +141,7 @@ fn causes(refusals: &[Refusal], now: Millis) -> Markup {
         [parts::cell(cause), parts::cell(count), who, parts::cell(parts::ago(latest.time, now))]
     });
     match causes.is_empty() {
-        true => parts::empty("Nobody was refused lately.", ""),
-        false => parts::table("Refused clients", ["Cause", "Clients", "Last", "When"], rows),
+        true => parts::empty("No clients were refused recently.", ""),
+        false => parts::table("Refused clients", ["Cause", "Clients", "Latest client", "When"], rows),
     }
 }

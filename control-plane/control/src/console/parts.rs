@@ -19,7 +19,7 @@ pub(super) fn prose(text: &str) -> Markup {
     }
 }
 
-/// The warnings of an operation, a paragraph each.
+/// Renders the warnings of an operation, one paragraph each.
 pub(super) fn warnings(warnings: &[String]) -> Markup {
     html! { @for warning in warnings { p .warning { "Warning: " (prose(warning)) "." } } }
 }
@@ -106,7 +106,7 @@ pub(super) fn device(tenant: &str, name: &str) -> Markup {
     html! { a href=(link::device(tenant, name)) { (name) } }
 }
 
-/// Names and values.
+/// Renders a description list of names and values.
 pub(super) fn facts(facts: &[(&str, Markup)]) -> Markup {
     html! { dl { @for (name, value) in facts { div { dt { (name) } dd { (value) } } } } }
 }
@@ -124,7 +124,7 @@ pub(super) fn download(name: &str, content: &[u8]) -> Markup {
     html! { a .button download=(name) href={ "data:application/octet-stream;base64," (data) } { (name) } }
 }
 
-/// An alert for each Raft group that has no leader.
+/// Renders an alert for each Raft group that has no leader.
 pub(super) fn outages(status: &revoq_view::Status) -> Markup {
     html! {
         @for outage in status.outages() { p .problem role="alert" { (prose(&super::answer::sentence(outage))) } }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn long_identifiers_are_cut_and_everything_else_stays() {
+    fn only_long_identifiers_are_abbreviated() {
         let id = "06c1b7f9d9c18a0552cf7deb2eabf8b9";
         let shown = short(&format!("certificate {id} of <b>, serial 0x{id}, until 2027")).into_string();
         let cut = |whole: &str| format!("<span title=\"{whole}\">06c1b7f9…</span>");

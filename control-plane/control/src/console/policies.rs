@@ -8,7 +8,7 @@ use revoq_view::Policy;
 use serde::Deserialize;
 
 use super::answer::{Answer, Query, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, parts};
 use crate::api::ask;
@@ -28,7 +28,7 @@ pub(super) async fn page(
     let message = v1::ListPoliciesRequest { tenant: tenants.current.clone() };
     let policies = ask(browser.caller(), message, |request| console.api.list(request)).await?.policies;
     let policies: Vec<_> = policies.into_iter().map(Policy::from).collect();
-    answer(laid_out(
+    answer(render_page(
         Place::Policies,
         "Policies",
         &browser,
@@ -36,7 +36,7 @@ pub(super) async fn page(
             (tenants.chooser())
             @if policies.is_empty() {
                 (parts::empty(
-                    "This tenant has no policy: its clients may publish and subscribe to everything. To change that:",
+                    "This tenant has no policies, so its clients can publish and subscribe to any topic. To restrict them:",
                     "revoqctl policy apply own-topics",
                 ))
             }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::answer::{Answer, Form, Path, Query, answer};
 use super::issue::ttl;
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, link, parts};
 use crate::api::ask;
@@ -21,37 +21,37 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
     let all = ask(browser.caller(), v1::ListAdministratorsRequest {}, |request| console.api.list(request));
     let all = all.await?.administrators.into_iter().map(Administrator::from);
     let (programs, people): (Vec<_>, Vec<_>) = all.partition(|one| one.shows == "token");
-    answer(laid_out(
+    answer(render_page(
         Place::Access,
-        "Access",
+        "API tokens and administrators",
         &browser,
         html! {
             section {
-                h2 { "Programs" }
-                @if programs.is_empty() { (parts::empty("No program has a token for the REST API yet.", "")) }
-                @else { (table("Programs", &programs, true)) }
+                h2 { "API tokens" }
+                @if programs.is_empty() { (parts::empty("No API tokens yet.", "")) }
+                @else { (table("API tokens", &programs, true)) }
             }
             section {
-                h2 { "Let a program in" }
+                h2 { "Create an API token" }
                 form .tall method="post" action="/access" data-part="created" {
                     label { "Name" input name="name" required maxlength="64"; }
                     label {
-                        "What it may do"
+                        "Role"
                         select name="role" {
-                            option value="auditor" { "read" }
-                            option value="operator" { "manage devices and their credentials" }
-                            option value="administrator" { "everything" }
+                            option value="auditor" { "Auditor: read-only access" }
+                            option value="operator" { "Operator: manage devices" }
+                            option value="administrator" { "Administrator: full access" }
                         }
                     }
-                    label { "In this tenant alone" input name="tenant" maxlength="64"; }
+                    label { "Limit to tenant (optional)" input name="tenant" maxlength="64"; }
                     label { "Valid for" input name="valid_for" placeholder="90d" maxlength="32"; }
-                    div .actions { button { "Create a token" } }
+                    div .actions { button { "Create token" } }
                 }
                 div #created aria-live="polite" {}
             }
             section {
-                h2 { "People" }
-                (table("People", &people, false))
+                h2 { "Administrators" }
+                (table("Administrators", &people, false))
             }
         },
     ))
@@ -82,7 +82,7 @@ fn removal(Administrator { name, tenant, .. }: &Administrator) -> Markup {
     html! {
         button .quiet type="button" commandfor=(id) command="show-modal" aria-label={ "Remove " (name) } { "Remove" }
         dialog id=(id) aria-label={ "Remove " (name) } {
-            p { "From now on the token of " strong { (name) } " is refused. Another one can't be made with the same text." }
+            p { "The API token " strong { (name) } " will stop working immediately. This cannot be undone." }
             form .actions method="post" action=(action) {
                 button .danger { "Remove" }
                 button formmethod="dialog" { "Cancel" }
@@ -115,14 +115,14 @@ pub(super) async fn create(
     };
     let created = ask(browser.caller(), message, |request| console.api.create_access(request)).await?;
     let shown = html! {
-        p .warning { "Save this token now. It is stored nowhere, and is gone when you leave this page." }
+        p .warning { "Save this API token now. It is not stored and will not be shown again." }
         pre { code #token { (created.token) } }
-        p { "It is valid until " (parts::time(Timestamp::from(created.not_after_ms))) "." }
+        p { "Valid until " (parts::time(Timestamp::from(created.not_after_ms))) "." }
     };
     if headers.contains_key("x-part") {
         return answer(shown);
     }
-    answer(laid_out(Place::Access, "Token", &browser, shown))
+    answer(render_page(Place::Access, "API token created", &browser, shown))
 }
 
 #[derive(Deserialize)]

@@ -82,7 +82,7 @@ for (const form of document.querySelectorAll("form[data-part]")) {
       part.replaceChildren(...(page.querySelector("main .problem") ?? page.body).cloneNode(true).childNodes);
       part.classList.toggle("problem", !answer.ok);
     } catch {
-      part.textContent = "No answer. Look at the device before you try again: it may have been done.";
+      part.textContent = "No response from the server. The request may have succeeded, so check before you retry.";
     }
     button.disabled = false;
   });
@@ -123,7 +123,7 @@ for (const part of document.querySelectorAll("[data-values]")) {
   const source = new EventSource(part.dataset.values);
   source.addEventListener("values", (event) => {
     const { time_ms: time, topic, values } = JSON.parse(event.data);
-    status.textContent = `Last message: ${new Date(time).toLocaleTimeString()}, to ${topic}`;
+    status.textContent = `Last message: ${new Date(time).toLocaleTimeString()}, on topic ${topic}`;
     for (const [name, value] of Object.entries(values)) {
       if (!rows.has(name)) {
         rows.set(name, rowOf(name, part.querySelectorAll("th")));

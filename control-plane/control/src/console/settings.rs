@@ -9,7 +9,7 @@ use revoq_view::{Session, SessionList, Setting};
 use serde::Deserialize;
 
 use super::answer::{Answer, Form, Path, Query, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, link, parts};
 use crate::api::ask;
@@ -30,11 +30,11 @@ pub(super) async fn page(State(console): State<Console>, browser: SignedIn) -> A
         let key = html! { code { (setting.key) } };
         [key, value, parts::cell(&setting.default), parts::prose(&setting.description)]
     });
-    answer(laid_out(
+    answer(render_page(
         Place::Settings,
         "Settings",
         &browser,
-        parts::table("Settings", ["Setting", "Value", "Default", "What it does"], rows),
+        parts::table("Settings", ["Setting", "Value", "Default", "Description"], rows),
     ))
 }
 
@@ -55,25 +55,25 @@ pub(super) async fn rehearse(
         v1::RehearseSettingRequest { key: key.clone(), value: value.trim().to_owned(), limit: CLIENTS };
     let cut = ask(browser.caller(), message, |request| console.api.rehearse(request)).await?;
     let SessionList { total, missing, items: sessions } = cut.into();
-    answer(laid_out(
+    answer(render_page(
         Place::Settings,
         &format!("Set {key} to {}?", if value.trim().is_empty() { "its default" } else { value.trim() }),
         &browser,
         html! {
             p #effect .lead {
                 @match total {
-                    0 => "Nobody is cut off.",
-                    1 => "1 session is cut.",
-                    _ => { (total) " sessions are cut." }
+                    0 => "No sessions will be cut.",
+                    1 => "1 session will be cut.",
+                    _ => { (total) " sessions will be cut." }
                 }
             }
             @if total > 0 { (named(&sessions, total)) }
-            @if !missing.is_empty() { p .warning { "These broker nodes don't answer, and may cut more: " (missing.join(", ")) "." } }
+            @if !missing.is_empty() { p .warning { "These broker nodes did not respond and may cut more sessions: " (missing.join(", ")) "." } }
             form .decide method="post" action="/settings" {
                 input type="hidden" name="key" value=(key);
                 input type="hidden" name="value" value=(value.trim());
                 div .actions {
-                    button .danger[total > 0] autofocus { "Set it" }
+                    button .danger[total > 0] autofocus { "Apply" }
                     a .button href="/settings" { "Cancel" }
                 }
             }
@@ -93,8 +93,8 @@ fn named(sessions: &[Session], total: u64) -> Markup {
         ]
     });
     html! {
-        (parts::table("Clients that are cut", ["Client", "Device", "Broker node", "From"], rows))
-        @if total > sessions.len() as u64 { p { "These are the first " (sessions.len()) "." } }
+        (parts::table("Sessions that will be cut", ["Client", "Device", "Broker node", "Address"], rows))
+        @if total > sessions.len() as u64 { p { "Showing the first " (sessions.len()) "." } }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::error::Error;
 const COOKIE: &str = "revoq-console";
 const ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
 
-/// An administrator's browser.
+/// The session of a signed-in administrator. Extracting it authenticates the request.
 pub(super) struct SignedIn {
     browser: Browser,
     secret: String,
@@ -44,7 +44,7 @@ impl FromRequestParts<Console> for SignedIn {
 
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<SignedIn, Problem> {
         let secret = cookie(&parts.headers).ok_or_else(|| {
-            Problem::new(StatusCode::UNAUTHORIZED, "This console shows the cluster to its administrators.")
+            Problem::new(StatusCode::UNAUTHORIZED, "You must sign in to use the console.")
         })?;
         let browser = console.access.by_browser(secret, false).await?;
         let path = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
@@ -71,9 +71,9 @@ pub(super) async fn page() -> Answer {
         html! {
             form #sign-in method="post" action="/sign-in" {
                 input type="hidden" name="link";
-                p { "You are being signed in. If nothing happens, the link was not whole. This gives another:" }
+                p { "Signing you in. If nothing happens, the link is incomplete. To get a new one, run:" }
                 pre { code { "revoqctl console" } }
-                noscript { p .problem { "Signing in needs JavaScript." } }
+                noscript { p .problem { "Signing in requires JavaScript." } }
             }
         },
     ))
@@ -106,7 +106,7 @@ pub(super) async fn sign_out(
     let cookie = cookie.map_err(|error| Error::Unavailable(error.to_string()))?;
     let page = layout::bare(
         "Signed out",
-        html! { p { code { "revoqctl console" } " gives a link that signs you in again." } },
+        html! { p { "To sign in again, run " code { "revoqctl console" } " and open the link." } },
     );
     Ok(([(header::SET_COOKIE, cookie)], axum::response::Html(page.into_string())).into_response())
 }

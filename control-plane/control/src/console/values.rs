@@ -16,7 +16,7 @@ use serde_json::Value;
 use tonic::Status;
 
 use super::answer::{Answer, Path, answer};
-use super::layout::{Place, page as laid_out};
+use super::layout::{Place, page as render_page};
 use super::signed_in::SignedIn;
 use super::{Console, Problem, link, live, parts};
 use crate::api::ask;
@@ -35,9 +35,9 @@ pub(super) async fn page(
     let settings = ask(browser.caller(), v1::ListSettingsRequest {}, settings).await?.settings;
     let is_allowed = settings.iter().any(|one| one.key == "message_access" && one.value == "allow");
     let source = format!("/live/values/{}/{}", link::escaped(&tenant), link::escaped(&name));
-    answer(laid_out(
+    answer(render_page(
         Place::Devices,
-        &format!("Values of {name}"),
+        &format!("Live data from {name}"),
         &browser,
         html! {
             @if !is_allowed { (switched_off()) }
@@ -48,18 +48,18 @@ pub(super) async fn page(
 
 fn switched_off() -> Markup {
     html! {
-        p .warning { "In this cluster nobody sees what devices send. An administrator can allow that to operators." }
-        p { a .button href="/settings/message_access?value=allow" { "Allow it" } }
+        p .warning { "Viewing device messages is disabled in this cluster. An administrator can enable it for operators." }
+        p { a .button href="/settings/message_access?value=allow" { "Enable message access" } }
     }
 }
 
 fn chart(tenant: &str, name: &str, source: &str) -> Markup {
     html! {
-        p #followed { "Waiting for the next message of " (parts::device(tenant, name)) "." }
+        p #followed { "Waiting for the next message from " (parts::device(tenant, name)) "." }
         div data-values=(source) {
-            (parts::table("Values", ["Value", "Now", "Lowest", "Highest", "Last minutes"], []))
+            (parts::table("Values", ["Field", "Latest", "Minimum", "Maximum", "Last 5 minutes"], []))
         }
-        noscript { p .problem { "The chart needs JavaScript." } }
+        noscript { p .problem { "Charts require JavaScript." } }
     }
 }
 
@@ -90,7 +90,7 @@ fn event(update: Result<v1::FollowUpdate, Status>) -> Option<Event> {
             Event::default().event("values").json_data(values)
         }
         Ok(v1::FollowUpdate { update: Some(Update::LeftOut(count)) }) => {
-            let text = format!("{count} messages came faster than they are shown.");
+            let text = format!("Messages skipped because of the rate limit: {count}.");
             Event::default().event("note").json_data(text)
         }
         Ok(_) => return None,
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_the_names_of_their_fields() {
+    fn numbers_are_named_by_their_dotted_paths() {
         let of = |json: Value| numbers(&json).into_iter().collect::<Vec<_>>();
         let expected =
             [("pump.bar", 2.5), ("t", 21.0), ("v.1", 4.0)].map(|(name, value)| (name.to_owned(), value));

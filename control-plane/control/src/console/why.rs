@@ -1,4 +1,4 @@
-//! Why a device is connected or not, in one sentence.
+//! Explains a device's connection status in one sentence.
 
 use revoq_credentials::{Cause, Held, Millis, Verdict};
 use revoq_view::{Refusal, SessionList, Timestamp, plural, time_span};
@@ -57,27 +57,27 @@ fn objection(credential: &Held, cause: Cause) -> String {
         Cause::Certificate(state) | Cause::Password(state) | Cause::Token(state) => {
             format!("its {noun} is {state}")
         }
-        Cause::Authority(state) => format!("an authority above its certificate is {state}"),
-        Cause::AuthorityUnknown => "an authority above its certificate is deleted".to_owned(),
+        Cause::Authority(state) => format!("an authority in its certificate chain is {state}"),
+        Cause::AuthorityUnknown => "an authority in its certificate chain is deleted".to_owned(),
         Cause::Tenant(state) => format!("its tenant is {state}"),
         Cause::NotYetValid => "its certificate is not valid yet".to_owned(),
         Cause::Expired | Cause::TokenExpired => format!("its {noun} has expired"),
-        Cause::UnusableKey(key) => format!("the key of its certificate is not supported ({key})"),
+        Cause::UnusableKey(key) => format!("its certificate has an unsupported key ({key})"),
         Cause::CertificateRequired | Cause::CredentialRequired => {
-            format!("its {noun} is not enough without a certificate")
+            format!("a certificate is required in addition to its {noun}")
         }
     }
 }
 
-/// For a device with a credential that would be accepted.
+/// Explains why a device is offline although one of its credentials would be accepted.
 fn without_objection(verdicts: &[(Held, Verdict)], refused: Option<&Refusal>, now: Millis) -> String {
     let last_used = Timestamp(verdicts.iter().filter_map(|(credential, _)| credential.last_used()).max());
     match refused {
         Some(refused) if refused.time > last_used => {
-            format!("it was refused {} ago, because of: {}", since(refused.time, now), refused.cause)
+            format!("it was refused {} ago ({})", since(refused.time, now), refused.cause)
         }
-        _ if last_used.0.is_none() => "it has never been, though its credentials are good".to_owned(),
-        _ => format!("its credentials are good; it last signed in {} ago", since(last_used, now)),
+        _ if last_used.0.is_none() => "its credentials are valid but have never been used".to_owned(),
+        _ => format!("its credentials are valid and were last used {} ago", since(last_used, now)),
     }
 }
 
@@ -114,11 +114,11 @@ mod tests {
         let none = SessionList { total: 0, missing: Vec::new(), items: Vec::new() };
         let (connected, text) = why((state, verdicts), &none, refused, Millis(NOW));
         assert!(!connected);
-        text.strip_prefix("Not connected: ").expect("says so").to_owned()
+        text.strip_prefix("Not connected: ").expect("the prefix is present").to_owned()
     }
 
     #[test]
-    fn the_verdicts_are_put_into_words() {
+    fn an_offline_device_is_explained_by_its_verdicts() {
         let denied = |cause| token(Verdict::Deny(cause), None);
         let (revoked, expired) = (denied(Cause::Token(State::Revoked)), denied(Cause::TokenExpired));
         assert_eq!(says("suspended", &[], None), "the device is suspended.");
@@ -128,21 +128,21 @@ mod tests {
         let both = [expired, revoked.clone()];
         assert_eq!(says("active", &both, None), "its token has expired; its token is revoked.");
         let unused = [token(Verdict::Allow, None), revoked];
-        assert_eq!(says("active", &unused, None), "it has never been, though its credentials are good.");
+        assert_eq!(says("active", &unused, None), "its credentials are valid but have never been used.");
         let used = [token(Verdict::Allow, Some(NOW - 60_000))];
-        assert_eq!(says("active", &used, None), "its credentials are good; it last signed in 1m ago.");
+        assert_eq!(says("active", &used, None), "its credentials are valid and were last used 1m ago.");
         let refused = |time_ms| v1::Refusal { time_ms, cause: "bad topic".to_owned(), ..Default::default() };
         let late = Refusal::from(refused(NOW - 5_000));
-        assert_eq!(says("active", &used, Some(&late)), "it was refused 5s ago, because of: bad topic.");
+        assert_eq!(says("active", &used, Some(&late)), "it was refused 5s ago (bad topic).");
         let early = Refusal::from(refused(NOW - 90_000));
         assert_eq!(
             says("active", &used, Some(&early)),
-            "its credentials are good; it last signed in 1m ago."
+            "its credentials are valid and were last used 1m ago."
         );
     }
 
     #[test]
-    fn a_connected_device_says_where() {
+    fn the_status_of_a_connected_device_names_its_node() {
         let session =
             v1::Session { node_name: "b1".to_owned(), connected_ms: NOW - 61_000, ..Default::default() };
         let items = vec![Session::from(session)];

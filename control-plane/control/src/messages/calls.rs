@@ -57,7 +57,7 @@ impl Service<Request<Body>> for Calls {
             return self.credentials.call(request);
         }
         let Some(hosted) = self.messages.hosted() else {
-            let status = Status::not_found("this replica does not have the group of messages yet");
+            let status = Status::not_found("this replica has not opened the message log yet");
             return Box::pin(ready(Ok(status.into_http())));
         };
         let answer = hosted.workers.handle().spawn(hosted.service.clone().call(request));

@@ -47,7 +47,7 @@ pub(crate) async fn keep(plane: Arc<Plane>, mut nodes: watch::Receiver<u64>, sto
     }
 }
 
-/// Opens the log and runs its tasks until `stop`. See [`Messages::open`] for `recovery`.
+/// Opens the log and runs its tasks until `stop`. See [`MessageLogHost::open`] for `recovery`.
 async fn host(
     plane: &Arc<Plane>,
     founder: NodeId,
@@ -56,11 +56,11 @@ async fn host(
     stop: CancellationToken,
 ) {
     let recovery = recovery.map(|term| (term, plane.clock.now().0.saturating_mul(INDEXES_PER_MS)));
-    // Not cancelled by `stop`, because `Messages::release` can only close a log that was opened completely.
+    // Not cancelled by `stop`, because `MessageLogHost::release` can only close a fully opened log.
     let (hosted, arrivals) = match plane.messages.open(plane.memory.message_store(), recovery).await {
         Ok(opened) => opened,
         Err(error) => {
-            error!("this replica stops: the message log cannot be started: {error}");
+            error!("stopping this replica: cannot start the message log: {error}");
             plane.messages.hosting.send_replace(Hosting::Failed(fault(error)));
             return;
         }
@@ -77,7 +77,7 @@ async fn host(
     }
     let members = membership::keep(Arc::clone(plane), group, nodes, stop).instrument(info_span!("messages"));
     if let ((), Err(error)) = tokio::join!(members, leads) {
-        error!(%error, "nobody leads the messages here any more");
+        error!(%error, "the leader task of the message log failed");
     }
 }
 
@@ -92,7 +92,7 @@ async fn founder(plane: &Plane, nodes: &mut watch::Receiver<u64>) -> NodeId {
             return founder;
         }
         let has_failed =
-            looked.inspect_err(|error| debug!(%error, "nobody has begun the messages yet")).is_err();
+            looked.inspect_err(|error| debug!(%error, "cannot choose the bootstrap replica yet")).is_err();
         let changed = tokio::select! {
             changed = nodes.changed() => changed,
             changed = leadership.changed() => changed,
@@ -121,17 +121,17 @@ async fn look_for_founder(plane: &Plane) -> Result<Option<NodeId>, Error> {
     Ok(Some(replica))
 }
 
-/// Bootstraps the log if this replica is its founder, and the log does not exist yet.
+/// Bootstraps the log if this replica was chosen to do so, and the log does not exist yet.
 async fn bootstrap(plane: &Plane, group: &Group<MessageLog>, founder: NodeId) -> Result<(), Error> {
     while founder.0 == group.status().node && !group.is_initialized() {
-        // An empty founder does not prove that there is no log: it may have lost its store, or missed a
-        // recovery.
+        // An empty store does not prove that there is no log: this replica may have lost its store, or missed
+        // a recovery.
         let replicas = plane.survey().await?.messages.map(|log| log.replicas).unwrap_or_default();
         if replicas.iter().any(Respondent::has_copy) {
             break;
         }
         if 2 * replicas.iter().filter(|replica| replica.is_reachable()).count() > replicas.len() {
-            // A founder that was removed in the meantime bootstraps nothing.
+            // A replica that was removed in the meantime bootstraps nothing.
             let Some(row) = query::node(&plane.stale_read()?, founder)? else { break };
             group.bootstrap(&row.address.unwrap_or_default()).await?;
             info!("this replica has bootstrapped the message log");

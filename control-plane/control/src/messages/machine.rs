@@ -85,9 +85,9 @@ mod tests {
     }
 
     #[test]
-    fn effects_go_to_the_last_who_subscribed() -> Result<(), ReadError> {
+    fn effects_go_to_the_latest_subscriber() -> Result<(), ReadError> {
         let (machine, rows) = (MessageLog::default(), MemoryStore::new());
-        let effects = || Ok(machine.apply(&rows, 3, &entry())?.event.expect("an answer"));
+        let effects = || Ok(machine.apply(&rows, 3, &entry())?.event.expect("a response"));
         machine.publish(3, vec![(3, effects()?)]);
         let (mut first, mut second) = (machine.subscribe(), machine.subscribe());
         machine.publish(4, vec![(3, effects()?)]);
@@ -95,15 +95,15 @@ mod tests {
         let Published { applied, entries } = second.try_recv().expect("was published");
         assert_eq!((applied, entries.len(), entries[0].0), (4, 1, 3));
         assert!(matches!(entries[0].1[..], [Effect::Answer { outcome: Outcome::Done, number: 1, .. }]));
-        assert_eq!(second.try_recv().err(), Some(TryRecvError::Empty), "nothing from before");
+        assert_eq!(second.try_recv().err(), Some(TryRecvError::Empty), "earlier effects are not sent");
 
         machine.restored(9, &rows)?;
-        assert_eq!(second.try_recv().err(), Some(TryRecvError::Disconnected), "what came between is missing");
+        assert_eq!(second.try_recv().err(), Some(TryRecvError::Disconnected), "a snapshot closes it");
         Ok(())
     }
 
     #[test]
-    fn bytes_that_are_no_entry_change_nothing() -> Result<(), ReadError> {
+    fn a_malformed_entry_changes_nothing() -> Result<(), ReadError> {
         let rubbish = Bytes::from_static(b"\xff\x00rubbish");
         let applied = MessageLog::default().apply(&MemoryStore::new(), 1, &rubbish)?;
         assert!(applied.writes.is_empty() && applied.event.is_none());

@@ -1,9 +1,9 @@
 //! The message log: a second Raft group for persistent sessions, their queues, retained messages and wills.
 //!
 //! ```text
-//!   FoundMessages in the credential log ─────▶ hosting::keep ─┬─▶ own store, threads and connections
-//!                                                             ├─▶ on one replica: bootstrap the group
-//!                                                             └─▶ on its leader: add the other replicas
+//!   FoundMessages in the credential log ─────▶ hosting::run ─┬─▶ own store, threads and connections
+//!                                                            ├─▶ on one replica: bootstrap the group
+//!                                                            └─▶ on its leader: add the other replicas
 //! ```
 //!
 //! A cluster has this group once the `sessions` setting has required it. Its store is in `messages/`. It
@@ -45,14 +45,14 @@ pub(crate) const GROUP: u32 = 1;
 /// How long shutdown waits for the last call to release the store.
 const RELEASE: Duration = Duration::from_secs(5);
 
-/// This replica's part in the message log.
+/// Hosts the message log's Raft group on this replica.
 pub(crate) struct Messages {
     config: Config,
     data: DataFolder,
     dial: Arc<dyn Dial>,
     credentials: Group<Credentials>,
     hosting: watch::Sender<Hosting>,
-    /// A change requests a forced recovery in a term after this one. It is set at startup after `cluster
+    /// Sending a term requests a forced recovery in a later term. Also set at startup after `cluster
     /// force-recover`.
     recovery: watch::Sender<Option<u64>>,
 }
@@ -122,7 +122,7 @@ impl Messages {
         let hosted = self.hosted().ok_or_else(absent)?;
         if !hosted.is_founded.load(Ordering::Relaxed) {
             if !self.is_founded(&hosted.group)? {
-                let why = "the group of messages is being founded: too few of the replicas vote in it yet";
+                let why = "the message log is still being bootstrapped: too few replicas are voters";
                 return Err(Error::Unavailable(why.to_owned()));
             }
             hosted.is_founded.store(true, Ordering::Relaxed);
@@ -198,8 +198,8 @@ impl Messages {
         }
     }
 
-    /// Closes the store, once [`keep`] no longer uses it. It may have started the group after
-    /// [`Messages::shutdown`].
+    /// Closes the store, once [`run`] no longer uses it. That task may have started the group after
+    /// [`MessageLogHost::shutdown`].
     pub(crate) async fn release(&self) {
         let Hosting::Running(hosted) = self.hosting.send_replace(Hosting::Absent) else { return };
         hosted.group.shutdown().await;
@@ -208,7 +208,7 @@ impl Messages {
         let store = hosted.store.clone();
         drop(hosted);
         if timeout(RELEASE, store.close()).await.is_err() {
-            warn!("calls that do not end still hold the files of the messages");
+            warn!("timed out closing the message log: unfinished calls still hold its files");
         }
     }
 }

@@ -100,7 +100,7 @@ pub(super) async fn remove_access(
     Ok(Json(remove_program(&rest.api, caller, name).await?.into()))
 }
 
-/// Removes an API token, but never a person of the same name.
+/// Removes an API token, but never an administrator of the same name.
 pub(crate) async fn remove_program(
     api: &Api,
     caller: Caller,
@@ -109,13 +109,13 @@ pub(crate) async fn remove_program(
     let mut programs = all(api, caller.clone()).await?.administrators;
     programs.retain(|program| program.name == name);
     let caller = match programs.as_slice() {
-        [] => return Err(Status::not_found("there is no such program")),
-        // Without its tenant, the name could mean a cluster-wide person.
+        [] => return Err(Status::not_found("there is no such API token")),
+        // Without its tenant, the name could match a cluster-wide administrator.
         [only] => caller.limited_to(only.tenant.parse().ok()),
         several if several.iter().any(|program| program.tenant.is_empty()) => caller,
         _ => {
             return Err(Status::invalid_argument(
-                "several tenants have an API token of this name; name the tenant too",
+                "several tenants have an API token of this name; specify the tenant",
             ));
         }
     };

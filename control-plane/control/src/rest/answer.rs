@@ -62,7 +62,7 @@ pub(super) struct UpTo<const MOST: u32>(pub(super) u32);
 impl<'de, const MOST: u32> Deserialize<'de> for UpTo<MOST> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<UpTo<MOST>, D::Error> {
         let number = u32::deserialize(deserializer)?;
-        let refused = || D::Error::custom(format_args!("at most {MOST}"));
+        let refused = || D::Error::custom(format_args!("must be at most {MOST}"));
         (number <= MOST).then_some(UpTo(number)).ok_or_else(refused)
     }
 }
@@ -76,7 +76,7 @@ impl<'de> Deserialize<'de> for Cursor {
         let text = String::deserialize(deserializer)?;
         let is_token = text.parse::<PageToken>().is_ok_and(|token| token.to_string() == text);
         if !text.is_empty() && !is_token {
-            return Err(D::Error::custom("give `next` of the page before, or leave it out"));
+            return Err(D::Error::custom("must be the `next` value of the previous page, or omitted"));
         }
         Ok(Cursor(text))
     }
@@ -89,7 +89,7 @@ pub(super) struct Position(pub(super) u64);
 impl<'de> Deserialize<'de> for Position {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Position, D::Error> {
         let number = i64::deserialize(deserializer)?;
-        u64::try_from(number).map(Position).map_err(|_| D::Error::custom("at least 0"))
+        u64::try_from(number).map(Position).map_err(|_| D::Error::custom("must not be negative"))
     }
 }
 
@@ -102,7 +102,7 @@ impl<'de> Deserialize<'de> for Ttl {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Ttl, D::Error> {
         let time = duration::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)?;
         let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        if ms == 0 { Err(D::Error::custom("give at least 1s, or leave it out")) } else { Ok(Ttl(ms)) }
+        if ms == 0 { Err(D::Error::custom("must be at least 1s, or omitted")) } else { Ok(Ttl(ms)) }
     }
 }
 

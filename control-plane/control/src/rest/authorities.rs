@@ -53,10 +53,10 @@ pub(super) struct TrustedAuthority {
     certificate: PemText,
     #[serde(default)]
     registration: Registration,
-    /// As in [`Rule`].
+    /// The name template for devices created at their first connection. Defaults to `${cn}`.
     #[serde(default)]
     device_name: String,
-    /// As in [`Rule`].
+    /// Label templates for devices created at their first connection.
     #[serde(default)]
     device_labels: BTreeMap<String, String>,
 }
@@ -130,7 +130,7 @@ impl Rule {
             if device.is_empty() && device_labels.is_empty() {
                 return Ok(None);
             }
-            let remedy = "names and labels of devices need `on-first-use` or `on-approval`";
+            let remedy = "`device_name` and `device_labels` require `on-first-use` or `on-approval`";
             return Err(Problem::wrong("registration", remedy));
         }
         let labels = device_labels.into_iter().map(|(key, value)| v1::Label { key, value }).collect();

@@ -1,4 +1,4 @@
-//! New tenants, devices and credentials.
+//! Creates tenants, devices, passwords and device tokens.
 
 use std::collections::BTreeMap;
 

@@ -62,7 +62,7 @@ pub(super) async fn devices(
         None => None,
         Some(LabelledText(label)) => {
             let (key, value) =
-                label.split_once('=').ok_or_else(|| Problem::wrong("label", "give key=value"))?;
+                label.split_once('=').ok_or_else(|| Problem::wrong("label", "use key=value"))?;
             Some(v1::Label { key: key.to_owned(), value: value.to_owned() })
         }
     };

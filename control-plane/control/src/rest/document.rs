@@ -25,7 +25,7 @@ pub(super) fn begin() -> OpenApi {
     let info = InfoBuilder::new()
         .title("Revoq")
         .description(Some(
-            "Credentials of devices and their sessions. A token comes from `revoqctl access create`.",
+            "Manage device credentials and sessions. Create an API token with `revoqctl api-token create`.",
         ))
         .version(env!("CARGO_PKG_VERSION"));
     OpenApiBuilder::new()
@@ -41,7 +41,7 @@ pub(super) fn complete(mut document: OpenApi) -> OpenApi {
     components.schemas.insert(PROBLEM.to_owned(), Problem::schema());
     let schema = Ref::from_schema_name(PROBLEM);
     let problem = ResponseBuilder::new()
-        .description("It went wrong")
+        .description("The request failed")
         .content("application/problem+json", ContentBuilder::new().schema(Some(schema)).build());
     components.responses.insert(PROBLEM.to_owned(), problem.build().into());
     for (path, PathItem { get, put, post, delete, .. }) in &mut document.paths.paths {
@@ -70,7 +70,7 @@ fn may_be_scoped(operation: &mut Operation, pattern: &str) {
         .name("tenant")
         .parameter_in(ParameterIn::Query)
         .required(Required::False)
-        .description(Some("Limits the request to this tenant. Defaults to all that the token has access to."))
+        .description(Some("Limits the request to this tenant. Defaults to all tenants of the API token."))
         .schema(Some(name));
     let parameters = operation.parameters.get_or_insert_default();
     if !parameters.iter().any(|known| matches!(known, RefOr::T(known) if known.name == "tenant")) {
@@ -80,20 +80,21 @@ fn may_be_scoped(operation: &mut Operation, pattern: &str) {
 
 /// Documents `If-None-Match` and the 304 response.
 fn may_be_known(operation: &mut Operation) {
-    let known = "The `ETag` of an answer that you have: it is not sent again while it is the same";
+    let known = "The `ETag` of an earlier response. If the resource is unchanged, the response is 304";
     operation.parameters.get_or_insert_default().push(header("If-None-Match", known, None).into());
-    let same = ResponseBuilder::new().description("It is the same as the answer that you have");
+    let same = ResponseBuilder::new().description("Not modified");
     operation.responses.responses.insert("304".to_owned(), same.build().into());
 }
 
 /// Documents `Idempotency-Key` and the response to a repeated request.
 fn may_come_again(operation: &mut Operation) {
-    let key = "Any text of your own. To be safe when an answer is lost, send the request again with the same one, within 24 hours";
+    let key = "A unique key of your choice. If a response is lost, retry with the same key within 24 hours; \
+               the change is made only once";
     let parameter = header(IDEMPOTENCY_KEY, key, Some(IDEMPOTENCY_KEY_MAX));
     operation.parameters.get_or_insert_default().push(parameter.into());
     let responses = &mut operation.responses.responses;
     if let Some(RefOr::T(mut made)) = responses.get("201").cloned() {
-        made.description = "An earlier request with this key has made it".to_owned();
+        made.description = "An earlier request with this idempotency key made the change".to_owned();
         responses.insert("200".to_owned(), made.into());
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a change is effective everywhere.
+//! Reports whether a change is effective on every broker node.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::api::ask;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct Wait {
-    /// How many seconds to wait at most for the change to become effective everywhere.
+    /// The maximum time to wait for the change to become effective everywhere, in seconds.
     #[serde(default)]
     #[param(value_type = u32, maximum = 86400)]
     wait: UpTo<86_400>,
@@ -64,7 +64,7 @@ async fn last(
     mut updates: impl Stream<Item = Result<v1::FenceUpdate, Status>> + Unpin,
     end: Instant,
 ) -> Result<Fence, Problem> {
-    let mut last = updates.next().await.ok_or_else(|| Status::unavailable("the replica ends"))??;
+    let mut last = updates.next().await.ok_or_else(|| Status::unavailable("this replica is shutting down"))??;
     while let Ok(Some(update)) = timeout_at(end, updates.next()).await {
         last = update?;
     }

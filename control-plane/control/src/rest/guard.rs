@@ -115,9 +115,9 @@ fn parse_query(query: &str) -> Result<bool, Problem> {
     let mut dry_run = None;
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         if DRY_RUN_SPELLINGS.contains(&&*name) {
-            let value = boolean(&value).ok_or_else(|| Problem::wrong(&name, "give true or false"))?;
+            let value = boolean(&value).ok_or_else(|| Problem::wrong(&name, "use true or false"))?;
             if dry_run.replace(value) == Some(!value) {
-                return Err(Problem::wrong(&name, "it is both true and false; give it once"));
+                return Err(Problem::wrong(&name, "it is both true and false; specify it once"));
             }
         } else if resembles_dry_run(&name) {
             return Err(Problem::wrong(&name, "nothing changed; the parameter is spelled `dry_run`"));
@@ -151,7 +151,7 @@ fn dry_run_header(headers: &HeaderMap) -> Option<&str> {
     headers.keys().map(HeaderName::as_str).find(|name| resembles_dry_run(name)).or(preference)
 }
 
-/// A dry-run flag in a JSON object or a form. Not every handler reads the body or rejects unknown fields.
+/// Finds a dry-run flag in a JSON or form body. Not every handler reads the body or rejects unknown fields.
 fn dry_run_field(body: &[u8]) -> Option<String> {
     if let Ok(fields) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(body) {
         return fields.into_keys().find(|name| resembles_dry_run(name));
@@ -183,7 +183,8 @@ fn letters(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// At most one edit apart, or two if the first letter is right: `rerun` and `pendant` are other words.
+/// Whether `name` is within one edit of `word`, or two if their first letters match. This keeps `rerun` and
+/// `pendant` from counting as typos.
 fn is_typo(name: &str, word: &str) -> bool {
     let edits_max = if name.chars().next() == word.chars().next() { 2 } else { 1 };
     name.chars().count().abs_diff(word.len()) <= edits_max && strsim::osa_distance(name, word) <= edits_max

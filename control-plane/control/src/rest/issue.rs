@@ -1,4 +1,4 @@
-//! New certificates.
+//! Issues and registers certificates.
 
 use revoq_credentials::Outcome;
 use revoq_proto::v1;

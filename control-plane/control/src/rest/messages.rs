@@ -43,7 +43,7 @@ impl Followed {
             (Some(device), None) => Of::Device(device),
             (None, Some(filter)) => Of::Filter(filter),
             (device, _) => {
-                let remedy = "give either a device or a topic filter";
+                let remedy = "specify either a device or a topic filter";
                 return Err(Error::invalid("device", device.unwrap_or_default(), remedy));
             }
         };
@@ -97,7 +97,7 @@ pub(super) struct NewMessage {
     qos: u32,
     #[serde(default)]
     retain: bool,
-    /// Only checked: the query parameter `tenant` selects the tenant.
+    /// If present, it must match the query parameter `tenant`, which selects the tenant.
     tenant: Option<String>,
 }
 
@@ -109,7 +109,7 @@ impl NewMessage {
                 .decode(&base64)
                 .map_err(|error| Error::invalid("payload_base64", base64, error.to_string())),
             (Some(text), Some(_)) => {
-                Err(Error::invalid("payload", text, "leave out payload_base64, or this"))
+                Err(Error::invalid("payload", text, "specify either payload or payload_base64"))
             }
         }
     }
@@ -130,11 +130,11 @@ pub(super) async fn publish(
     if headers.contains_key(IDEMPOTENCY_KEY) {
         return Err(Problem::wrong(
             IDEMPOTENCY_KEY,
-            "leave it out: a message that is published again comes again",
+            "omit it, because publishing is not idempotent",
         ));
     }
     if message.tenant.as_ref().is_some_and(|named| *named != tenant) {
-        return Err(Problem::wrong("tenant", "nothing was published; give the tenant in the query string"));
+        return Err(Problem::wrong("tenant", "nothing was published; put the tenant in the query string"));
     }
     let payload = message.payload()?.into();
     let NewMessage { topic, qos, retain, .. } = message;

@@ -6,16 +6,16 @@ mod access;
 mod answer;
 mod authorities;
 mod create;
-#[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
+#[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
 mod credentials;
 mod document;
-#[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
+#[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
 mod fences;
 mod guard;
 mod issue;
-#[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
+#[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
 mod messages;
-#[expect(unused_qualifications, reason = "in what utoipa makes of the parameters")]
+#[expect(unused_qualifications, reason = "in code that utoipa generates for the parameters")]
 mod observed;
 mod policies;
 mod post;
@@ -47,7 +47,7 @@ use crate::metrics::Metrics;
 use answer::Answer;
 use problem::Problem;
 
-/// The largest request body holds a certificate.
+/// The size limit of a request body. The largest body holds a certificate.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
 /// The handlers' shared state.
@@ -106,10 +106,10 @@ pub(crate) fn router(rest: Rest) -> Router {
         .route_layer(middleware::from_fn_with_state((rest.clone(), dry_run_routes), guard::check))
         .route("/api/v1/openapi.json", get(described))
         .method_not_allowed_fallback(async || {
-            let text = "this address takes other methods; see /api/v1/openapi.json";
+            let text = "this path does not support the method; see /api/v1/openapi.json";
             Problem::new(StatusCode::METHOD_NOT_ALLOWED, text)
         })
-        .fallback(async || Problem::not_found("there is nothing at this address; see /api/v1/openapi.json"))
+        .fallback(async || Problem::not_found("there is no such path; see /api/v1/openapi.json"))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn(seal))
         .with_state(rest)

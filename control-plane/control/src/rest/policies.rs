@@ -1,4 +1,4 @@
-//! Policies: what clients may do.
+//! Authorization policies.
 
 use axum::Json;
 use axum::extract::State;

@@ -58,12 +58,12 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let is_key = |key: &&str| (1..=IDEMPOTENCY_KEY_MAX).contains(&key.len());
     let key = value.to_str().ok().filter(is_key).ok_or_else(|| {
-        Problem::wrong(IDEMPOTENCY_KEY, format!("give 1 to {IDEMPOTENCY_KEY_MAX} printable ASCII characters"))
+        Problem::wrong(IDEMPOTENCY_KEY, format!("use 1 to {IDEMPOTENCY_KEY_MAX} printable ASCII characters"))
     })?;
     Ok(Some(key.to_owned()))
 }
 
-/// The result of a request.
+/// The result of a request that may be a retry.
 pub(super) enum Done<T> {
     Now(T),
     /// An earlier request with the same key made the change.
@@ -89,7 +89,7 @@ impl Asker {
         }
     }
 
-    /// Like [`Asker::ask`], for requests whose retries get the same response type without a lookup.
+    /// Like [`IdempotentCaller::call`], for requests that need no lookup to respond to a retry.
     pub(super) async fn change<M, F>(
         &self,
         message: M,

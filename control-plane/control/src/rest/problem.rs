@@ -62,7 +62,7 @@ impl Problem {
 
     /// Returns a 404 for a resource that was deleted after its creation.
     pub(super) fn gone() -> Problem {
-        Problem::not_found("it was made, and somebody else has deleted it since")
+        Problem::not_found("the resource was created, but has since been deleted")
     }
 
     pub(super) fn not_found(detail: &str) -> Problem {

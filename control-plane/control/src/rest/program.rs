@@ -29,7 +29,7 @@ impl FromRequestParts<Rest> for Program {
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         let Some((_, token)) = token else {
             let text =
-                "this needs the header `Authorization: Bearer TOKEN`; `revoqctl access create` makes a token";
+                "send `Authorization: Bearer TOKEN`; create an API token with `revoqctl api-token create`";
             return Err(Problem::new(StatusCode::UNAUTHORIZED, text));
         };
         let caller = rest.access.by_token(token.trim()).await?;
@@ -54,7 +54,7 @@ async fn requested_tenant(parts: &mut Parts, rest: &Rest) -> Result<Option<Tenan
     Ok(tenant.map(|name| name.parse()).transpose().map_err(Error::from)?)
 }
 
-/// The tenant of a route that always concerns exactly one.
+/// The `tenant` parameter of a route that always operates on exactly one tenant.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct OfTenant {

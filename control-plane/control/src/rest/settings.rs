@@ -69,7 +69,7 @@ pub(super) struct SettingDryRun {
 }
 
 /// Change a setting.
-#[utoipa::path(put, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "Its `ETag`, as you have read it: the setting is changed only if nobody else has changed it since")), request_body = PutSetting, responses((status = 200, body = SettingResult)))]
+#[utoipa::path(put, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), request_body = PutSetting, responses((status = 200, body = SettingResult)))]
 pub(super) async fn put_setting(
     State(rest): State<Rest>,
     Program(caller): Program,
@@ -79,13 +79,13 @@ pub(super) async fn put_setting(
     Body(PutSetting { value }): Body<PutSetting>,
 ) -> Answer<SettingResult> {
     if value.is_empty() {
-        return Err(Problem::wrong("value", "give one, or DELETE the setting for its default"));
+        return Err(Problem::wrong("value", "it is empty; to restore the default, use DELETE"));
     }
     set(&rest, caller, &headers, key, value, dry_run).await
 }
 
 /// Reset a setting to its default.
-#[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "As for PUT")), responses((status = 200, body = SettingResult)))]
+#[utoipa::path(delete, path = "/api/v1/settings/{key}", params(("key" = String, Path), DryRun, ("If-Match" = Option<String>, Header, description = "The `ETag` from an earlier read. If the setting has changed since, the response is 412")), responses((status = 200, body = SettingResult)))]
 pub(super) async fn delete_setting(
     State(rest): State<Rest>,
     Program(caller): Program,
@@ -105,7 +105,7 @@ async fn set(
     dry_run: bool,
 ) -> Answer<SettingResult> {
     let changed = || {
-        let text = "the setting is not as in `If-Match` any more: read it again";
+        let text = "the setting no longer matches `If-Match`; read it again";
         Problem::new(StatusCode::PRECONDITION_FAILED, text)
     };
     let mut before = None;

@@ -26,7 +26,7 @@ pub(super) struct PutState {
     /// The revocation reason (RFC 5280).
     #[serde(default)]
     pub(super) reason: Reason,
-    /// For the audit log, at most 256 bytes.
+    /// A comment for the audit log, at most 256 bytes.
     #[serde(default)]
     pub(super) comment: String,
 }

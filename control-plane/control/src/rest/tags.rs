@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Problem;
 
-/// Bytes of the hash in a tag.
+/// The number of hash bytes in an entity tag.
 const LENGTH: usize = 16;
 
 /// Returns the entity tag of a body. A `revision` field is ignored, which makes the tag weak.
@@ -44,7 +44,7 @@ pub(super) async fn add(request: Request, next: Next) -> Response {
     let (mut parts, body) = response.into_parts();
     // The body is already in memory.
     let Ok(answer) = to_bytes(body, usize::MAX).await else {
-        return Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the answer broke off").into_response();
+        return Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "cannot read the response").into_response();
     };
     let tag = tag(&answer);
     let value = HeaderValue::from_str(&tag).expect("hexadecimal digits");
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_follows_what_was_read_and_not_when() {
+    fn a_tag_depends_on_the_content_but_not_the_revision() {
         let [one, later, other] = [
             r#"{"revision":1,"items":[1]}"#,
             r#"{"revision":2,"items":[1]}"#,

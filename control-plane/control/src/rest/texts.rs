@@ -25,7 +25,7 @@ pub(super) fn given<'de, D: Deserializer<'de>, T: From<String>>(
 ) -> Result<Option<T>, D::Error> {
     let text = String::deserialize(deserializer)?;
     let is_given = !text.is_empty();
-    is_given.then(|| Some(text.into())).ok_or_else(|| D::Error::custom("give one, or leave it out"))
+    is_given.then(|| Some(text.into())).ok_or_else(|| D::Error::custom("must not be empty"))
 }
 
 texts! {
@@ -35,7 +35,7 @@ texts! {
     DeviceText: r"^(?=.*\S)[^/\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]{1,128}$";
     /// The common name in a certificate's subject.
     CommonNameText: r"^[^\u0000-\u001f\u007f-\u009f]{0,64}$";
-    /// The name of an API token or a person.
+    /// The name of an API token or an administrator.
     AdministratorText: "^[A-Za-z0-9][A-Za-z0-9._:@-]{0,63}$";
     UsernameText: "^[!-.0-~]{1,128}$";
     /// The value of a label.

@@ -1,4 +1,4 @@
-//! Changes of state by selector.
+//! Changes the state of the credentials that a selector matches.
 
 use axum::Json;
 use revoq_credentials::{Issuer, Outcome, Selector, TenantName, x509};
@@ -24,13 +24,13 @@ pub(super) struct NewTransition {
     /// The revocation reason (RFC 5280).
     #[serde(default)]
     reason: Reason,
-    /// For the audit log, at most 256 bytes.
+    /// A comment for the audit log, at most 256 bytes.
     #[serde(default)]
     #[schema(max_length = 256)]
     comment: String,
 }
 
-/// The credentials to change. Give exactly one selector.
+/// The credentials to change. Specify exactly one selector.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 enum Selected {

@@ -184,12 +184,12 @@ mod tests {
     }
 
     #[test]
-    fn missing_nodes_are_named_when_they_had_time_and_whenever_that_changes() {
+    fn missing_nodes_are_reported_after_the_timeout_and_on_every_change() {
         let (mut follower, mut updates) = Follower::new();
         let now = follower.begun;
         follower.take(now, tapped(1, 0));
         follower.look(now, two());
-        assert!(told(&mut updates).is_empty(), "the other one may still answer");
+        assert!(told(&mut updates).is_empty(), "the other node may still respond");
         follower.take(now, tapped(2, 0));
         assert_eq!(told(&mut updates), ["missing: "]);
         let later = now + SILENT;
@@ -197,13 +197,13 @@ mod tests {
         follower.begin_second(later);
         assert_eq!(told(&mut updates), ["missing: two"]);
         follower.begin_second(later);
-        assert!(told(&mut updates).is_empty(), "that is no news");
+        assert!(told(&mut updates).is_empty(), "an unchanged list is not resent");
         follower.look(later, vec![(1, "one".to_owned()), (3, "new".to_owned())]);
-        assert_eq!(told(&mut updates), ["missing: "], "the new one has time too");
+        assert_eq!(told(&mut updates), ["missing: "], "a new node gets the full timeout");
     }
 
     #[test]
-    fn a_flood_from_all_nodes_together_is_cut() {
+    fn the_rate_limit_applies_to_all_nodes_together() {
         let (mut follower, mut updates) = Follower::new();
         let now = follower.begun;
         for node in 0..3 {

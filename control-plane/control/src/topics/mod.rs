@@ -21,7 +21,7 @@ use revoq_proto::v1::follow_request::Of;
 
 pub(crate) use taps::{FOLLOWERS_MAX, Taps};
 
-/// Which messages are followed.
+/// Selects the messages to follow.
 pub(crate) struct Followed {
     pub(crate) tenant: TenantName,
     pub(crate) of: FollowedOf,

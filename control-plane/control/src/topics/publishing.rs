@@ -40,16 +40,16 @@ impl Plane {
         let nearest = watchers.iter().min_by_key(|watcher| watcher.silent(now));
         let published = nearest.and_then(|watcher| watcher.publish(message));
         let published =
-            published.ok_or_else(|| Status::unavailable("no broker node is there to publish the message"))?;
+            published.ok_or_else(|| Status::unavailable("no broker node is available to publish"))?;
         let unknown = || {
             Status::deadline_exceeded(
-                "the broker node has not answered; it may publish the message all the same",
+                "the broker node did not respond; it may still publish the message",
             )
         };
         let answer = timeout(ANSWERS_WITHIN, published).await;
         let answer = answer.ok().and_then(Result::ok).ok_or_else(unknown)?;
         let refused =
-            || Status::failed_precondition(format!("the message was not taken: {}", answer.problem));
+            || Status::failed_precondition(format!("the message was rejected: {}", answer.problem));
         answer.response.ok_or_else(refused)
     }
 

@@ -90,7 +90,7 @@ impl Plane {
             Ok::<_, Status>(())
         };
         if let Err(status) = passed.await {
-            debug!(address, reason = status.message(), "a replica's broker nodes are not followed");
+            debug!(address, reason = status.message(), "cannot follow the broker nodes of a replica");
         }
     }
 }

@@ -88,28 +88,28 @@ mod tests {
     }
 
     fn counts(received: PeerTapped) -> (usize, u64) {
-        let tapped = received.tapped.expect("it is there");
+        let tapped = received.tapped.expect("a batch");
         (tapped.messages.len(), tapped.left_out)
     }
 
     #[test]
-    fn who_does_not_take_copies_is_told_how_many_there_were() {
+    fn a_slow_follower_learns_how_many_messages_were_dropped() {
         let taps = Arc::new(Taps::default());
         let (tap, mut received) = taps.open().expect("room");
         for _ in 0..WAITING_MAX + 3 {
             taps.pass(NodeId(1), tapped(tap.number, 1));
         }
         for _ in 0..WAITING_MAX {
-            assert_eq!(counts(received.try_recv().expect("it waits")), (1, 0));
+            assert_eq!(counts(received.try_recv().expect("a queued batch")), (1, 0));
         }
         taps.pass(NodeId(1), tapped(tap.number, BYTES_MAX));
         assert_eq!(counts(received.try_recv().expect("there is room")), (0, 4));
         taps.pass(NodeId(1), tapped(tap.number + 1, 1));
-        assert!(received.try_recv().is_err(), "it is of another tap");
+        assert!(received.try_recv().is_err(), "the batch belongs to another tap");
     }
 
     #[test]
-    fn there_are_so_many_at_a_time() {
+    fn the_number_of_open_taps_is_limited() {
         let taps = Arc::new(Taps::default());
         let mut open: Vec<_> = (0..FOLLOWERS_MAX).map(|_| taps.open().expect("room")).collect();
         assert!(taps.open().is_none());

@@ -64,9 +64,9 @@ impl Reader {
     fn gone(&self, why: Resync) -> Status {
         let what = match why {
             Resync::Oversized => "the next event is too large to show",
-            Resync::New | Resync::Compacted | Resync::Foreign => "the events after it are compacted",
+            Resync::New | Resync::Compacted | Resync::Foreign => "later events have been compacted",
         };
         let cursor = self.cursor;
-        Status::out_of_range(format!("revision {cursor}: {what}; begin from the present revision"))
+        Status::out_of_range(format!("revision {cursor}: {what}; restart from the current revision"))
     }
 }

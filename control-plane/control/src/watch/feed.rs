@@ -23,13 +23,13 @@ pub(crate) const EVENT_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// An event as it is handed to all watchers.
 #[derive(Debug)]
 pub(crate) struct FeedEvent {
-    /// Its revision.
+    /// The revision of the event.
     pub(crate) revision: u64,
     /// The event itself.
     pub(crate) event: Arc<Event>,
     /// A `revoq.v1.Event`; `None` if it is larger than [`EVENT_BYTES_MAX`].
     pub(crate) wire: Option<Bytes>,
-    /// When this replica began to apply it, which is just after it learned that it is committed.
+    /// When this replica began to apply the event, just after learning of the commit.
     pub(crate) applied: Moment,
     /// The event changed the node rows.
     pub(crate) nodes: bool,
@@ -46,7 +46,7 @@ impl FeedEvent {
 pub(crate) enum Read {
     /// Events in order, and the cursor after them.
     Events {
-        /// At least one; each has its encoded form.
+        /// At least one event. Each has its `wire` form.
         events: Vec<Arc<FeedEvent>>,
         /// The cursor afterwards: the last event's revision, or beyond it if nothing follows.
         cursor: u64,
@@ -88,7 +88,7 @@ impl Ring {
     }
 }
 
-/// Recent events. Readers keep their own cursors: nothing is stored for them.
+/// Recent events. Readers keep their own cursors, so the feed has no per-reader state.
 #[derive(Debug)]
 pub(crate) struct Feed {
     ring: RwLock<Ring>,
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_sees_each_event_once_and_moves_past_what_has_none() {
+    fn a_cursor_sees_each_event_once_and_skips_revisions_without_events() {
         let feed = Feed::new(10, 1_000);
         assert!(matches!(feed.read(0), Read::Idle { cursor: 0 }));
         feed.publish(7, [event(2, 1), event(5, 1)]);
@@ -221,11 +221,11 @@ mod tests {
         assert!(matches!(feed.read(7), Read::Idle { cursor: 7 }));
         feed.publish(9, []);
         assert!(matches!(feed.read(7), Read::Idle { cursor: 9 }));
-        assert!(matches!(feed.read(20), Read::Idle { cursor: 20 }), "a resume point ahead of us waits");
+        assert!(matches!(feed.read(20), Read::Idle { cursor: 20 }), "a cursor ahead of the feed waits");
     }
 
     #[test]
-    fn the_ring_forgets_the_oldest_and_says_so() {
+    fn the_ring_evicts_the_oldest_events_and_reports_its_floor() {
         let feed = Feed::new(3, 1_000);
         feed.publish(5, (1..=5).map(|revision| event(revision, 1)));
         assert!(matches!(feed.read(1), Read::Behind { floor: 2 }));
@@ -236,16 +236,16 @@ mod tests {
         );
         assert_eq!(revisions(feed.read(5)), (vec![6], 6));
         feed.publish(7, [event(7, 1_001)]);
-        assert!(matches!(feed.read(6), Read::Behind { floor: 7 }), "what never fits is left to the rows");
+        assert!(matches!(feed.read(6), Read::Behind { floor: 7 }), "too large for the ring");
     }
 
     #[test]
-    fn a_batch_is_bounded_and_an_oversized_event_is_announced() {
+    fn a_batch_is_bounded_and_an_oversized_event_is_reported() {
         let feed = Feed::new(1_000, 64 * 1024 * 1024);
         feed.publish(600, (1..=600).map(|revision| event(revision, 1)));
         assert_eq!(revisions(feed.read(0)).1, u64::try_from(BATCH_EVENTS_MAX).expect("small"));
         feed.publish(602, [event(601, BATCH_BYTES_MAX * 2), event(602, 1)]);
-        assert_eq!(revisions(feed.read(600)), (vec![601], 601), "one large event goes alone");
+        assert_eq!(revisions(feed.read(600)), (vec![601], 601), "a large event is sent alone");
         feed.publish(604, [event(603, EVENT_BYTES_MAX + 1), event(604, 1)]);
         assert_eq!(revisions(feed.read(601)), (vec![602], 602));
         assert!(matches!(feed.read(602), Read::Oversized));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_state_is_read_from_elsewhere() {
+    fn a_restore_empties_the_ring() {
         let feed = Feed::new(10, 1_000);
         feed.publish(3, [event(3, 1)]);
         feed.restored(50);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_event_stands_for_what_follows_it() {
+    fn last_event_finds_the_latest_event_up_to_a_revision() {
         let feed = Feed::new(10, 1_000);
         feed.restored(10);
         feed.publish(20, [event(12, 1), event(15, 1)]);
@@ -275,11 +275,11 @@ mod tests {
     }
 
     #[test]
-    fn publishing_wakes_at_once() {
+    fn publishing_wakes_watchers_immediately() {
         let feed = Feed::default();
         let mut applied = feed.applied();
         applied.mark_unchanged();
         feed.publish(1, [event(1, 1)]);
-        assert!(applied.has_changed().expect("the feed lives"));
+        assert!(applied.has_changed().expect("the feed is alive"));
     }
 }

@@ -42,15 +42,15 @@ pub(crate) async fn inbound(
     let opening = hello.and_then(|hello| open(&links, node, &hello));
     let watcher = opening.as_ref().ok().map(|opening| Arc::clone(&opening.watcher));
     if opened.send(opening).is_err() {
-        debug!(node = node.0, "a broker left before its stream began");
+        debug!(node = node.0, "a broker disconnected before its stream started");
     }
     let Some(watcher) = watcher else { return };
     let reason = tokio::select! {
         reason = converse(&links, &watcher, messages) => reason,
-        () = gone.cancelled() => Status::cancelled("the broker has gone"),
+        () = gone.cancelled() => Status::cancelled("the broker disconnected"),
         () = watcher.closed.cancelled() => Status::cancelled("closed"),
     };
-    debug!(node = node.0, reason = reason.message(), "a watch stream ends");
+    debug!(node = node.0, reason = reason.message(), "closing a watch stream");
     watcher.close(reason);
     links.watchers.leave(&watcher);
 }
@@ -59,8 +59,8 @@ fn read_hello(first: Option<Result<BrokerMessage, Status>>) -> Result<Hello, Sta
     match first {
         Some(Ok(BrokerMessage { message: Some(Message::Hello(hello)) })) => Ok(hello),
         Some(Err(status)) => Err(status),
-        Some(Ok(_)) => Err(Status::invalid_argument("message: a watch begins with hello")),
-        None => Err(Status::deadline_exceeded("a watch begins with hello; none came in time")),
+        Some(Ok(_)) => Err(Status::invalid_argument("message: the first message must be hello")),
+        None => Err(Status::deadline_exceeded("timed out waiting for the broker's hello")),
     }
 }
 
@@ -96,7 +96,7 @@ async fn converse(
             return status;
         }
     }
-    Status::cancelled("the broker ended its stream")
+    Status::cancelled("the broker closed its stream")
 }
 
 fn hear(links: &Links, watcher: &Watcher, message: BrokerMessage) -> Result<(), Status> {
@@ -117,9 +117,9 @@ fn hear(links: &Links, watcher: &Watcher, message: BrokerMessage) -> Result<(), 
         }
         Some(Message::Tapped(tapped)) => links.taps.pass(watcher.node, tapped),
         Some(Message::Published(published)) => watcher.published(published),
-        Some(Message::Hello(_)) => return Err(Status::invalid_argument("message: hello comes once, first")),
+        Some(Message::Hello(_)) => return Err(Status::invalid_argument("message: hello was already sent")),
         // Possibly a message from a later release.
-        None => debug!(node = watcher.node.0, "a message of an unknown kind"),
+        None => debug!(node = watcher.node.0, "ignoring a message of an unknown kind"),
     }
     Ok(())
 }

@@ -23,10 +23,10 @@ pub(super) const SNAPSHOTS_MAX: usize = 32;
 /// The applied state of this replica.
 #[tonic::async_trait]
 pub(crate) trait Stored: Rows {
-    /// Its change rows.
+    /// Returns the stored change rows.
     fn as_rows(&self) -> &dyn Rows;
 
-    /// A snapshot of the state as it is now.
+    /// Takes a snapshot of the current state.
     fn snapshot(&self) -> Result<Snapshot, crate::Error>;
 
     /// Decrypts ticket keys for brokers.
@@ -64,7 +64,7 @@ impl Links {
         )))
     }
 
-    /// Permits for snapshots.
+    /// Creates the semaphore that limits concurrent snapshots.
     pub(crate) fn snapshots() -> Arc<Semaphore> {
         Arc::new(Semaphore::new(SNAPSHOTS_MAX))
     }

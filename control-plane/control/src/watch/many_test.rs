@@ -29,7 +29,7 @@ async fn read_to(broker: &mut Broker, last: u64) -> (Vec<u64>, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_of_many_sees_each_event_once_and_in_order() {
+async fn every_broker_sees_each_event_once_and_in_order() {
     const BROKERS: u64 = 300;
     let rig = Rig::new();
     let mut readers = JoinSet::new();
@@ -50,7 +50,7 @@ async fn each_of_many_sees_each_event_once_and_in_order() {
     let expected: Vec<u64> = (11..=210).collect();
     let mut read = 0;
     while let Some(ended) = readers.join_next().await {
-        let (seen, snapshots) = ended.expect("it reads on");
+        let (seen, snapshots) = ended.expect("the reader does not panic");
         assert_eq!((&seen, snapshots), (&expected, 0));
         read += 1;
     }
@@ -58,7 +58,7 @@ async fn each_of_many_sees_each_event_once_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_resume_point_older_than_what_is_kept_gets_a_snapshot() {
+async fn a_compacted_resume_point_gets_a_snapshot() {
     let rig = Rig::new();
     for revision in 11..=60 {
         rig.change(revision, Vec::new());
@@ -80,7 +80,7 @@ async fn a_resume_point_older_than_what_is_kept_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_that_nobody_takes_do_not_keep_others_waiting() {
+async fn stalled_snapshots_do_not_block_other_brokers() {
     // More than one chunk, so that a broker that reads the first still holds its permit.
     static STATE: LazyLock<MemoryStore> = LazyLock::new(|| state(2_500));
     LazyLock::force(&STATE);
@@ -95,12 +95,12 @@ async fn snapshots_that_nobody_takes_do_not_keep_others_waiting() {
     let mut waits = rig.broker(1, 0).await;
     let mut resumes = rig.broker_of(NodeId(2_000), 1, 10).await;
     rig.change(11, Vec::new());
-    assert_eq!(resumes.hears().await, "events 11", "who needs no snapshot notices nothing");
+    assert_eq!(resumes.hears().await, "events 11", "a resuming broker is not delayed");
     assert!(begun.elapsed() < Duration::from_secs(1));
     assert_eq!(waits.hears().await, "snapshot 11");
     assert!(begun.elapsed() < Duration::from_secs(9), "{:?}", begun.elapsed());
     assert!(rig.links.counts.cut_off_of("stalled") >= 1);
     assert_eq!(rig.links.counts.limit_of("snapshots"), 1);
     let mut first = slow.swap_remove(0);
-    assert_eq!(first.hears().await, "Aborted", "and may come again");
+    assert_eq!(first.hears().await, "Aborted", "the stalled broker may reconnect");
 }

@@ -1,14 +1,14 @@
 //! The watch: streams the credential state to brokers.
 //!
-//! Each replica serves its brokers from its own applied state. [`Feed`] is a bounded ring of events, encoded
-//! once and shared; a watcher is a cursor into it, not a queue. A watcher whose cursor has left the ring
-//! reads the stored change rows. If those are compacted, or an event is too large for a message, it gets a
-//! fresh snapshot. A slow broker therefore never costs more than a cursor and one message.
+//! Each replica serves its brokers from its own applied state. [`EventFeed`] is a bounded ring of events,
+//! encoded once and shared; a watcher is a cursor into it, not a queue. A watcher whose cursor has left the
+//! ring reads the stored change rows. If those are compacted, or an event is too large for a message, it gets
+//! a fresh snapshot. A slow broker therefore never costs more than a cursor and one message.
 //!
 //! ```text
-//!   Machine::publish ──▶ Feed ──▶ outbound (one a broker) ──▶ broker
-//!                                    ▲ grants, queries           │ renewals, acks, usage, answers
-//!                                 Watcher ◀── inbound ◀──────────┘
+//!   Machine::publish ──▶ EventFeed ──▶ outbound (per broker) ──▶ broker
+//!                                         ▲ grants, queries         │ renewals, acks, usage, replies
+//!                                   BrokerWatcher ◀── inbound ◀─────┘
 //! ```
 mod events;
 mod feed;

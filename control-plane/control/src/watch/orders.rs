@@ -62,29 +62,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_that_was_not_sent_is_sent_once() {
+    fn unsent_requests_for_one_tap_are_coalesced() {
         let mut orders = Orders::default();
         for tap in [1, 2, 1, 1] {
             orders.tap(Tap { tap, of: None });
         }
         let sent = std::iter::from_fn(|| orders.next()).count();
-        assert_eq!(sent, 2, "however long the broker reads nothing");
+        assert_eq!(sent, 2, "one request per tap");
     }
 
     #[test]
-    fn a_message_is_not_published_when_its_sender_was_told_that_it_is_late() {
+    fn a_message_is_not_published_after_its_caller_times_out() {
         let mut orders = Orders::default();
         let (late, mut told) =
             (orders.publish(PublishRequest::default()), orders.publish(PublishRequest::default()));
         drop(late);
-        let Some(Message::Publish(publish)) = orders.next() else { panic!("one is wanted") };
+        let Some(Message::Publish(publish)) = orders.next() else { panic!("expected a publish request") };
         assert!(orders.next().is_none());
         orders.published(Published { publish: publish.publish, ..Published::default() });
         assert!(told.as_mut().expect("there was room").try_recv().is_ok());
     }
 
     #[test]
-    fn so_many_are_published_at_a_time() {
+    fn outstanding_publish_requests_are_limited() {
         let mut orders = Orders::default();
         let open: Vec<_> = (0..PUBLISHES_MAX).map(|_| orders.publish(PublishRequest::default())).collect();
         assert!(open.iter().all(Option::is_some) && orders.publish(PublishRequest::default()).is_none());

@@ -71,11 +71,11 @@ struct Outbound {
     links: Arc<Links>,
     watcher: Arc<Watcher>,
     applied: watch::Receiver<u64>,
-    /// Everything up to here was sent.
+    /// Every event up to this revision has been sent.
     cursor: u64,
-    /// The broker knows that it has everything up to here.
+    /// The last revision reported to the broker, in an event, a snapshot or a progress frame.
     told: u64,
-    /// When to send a progress frame, if `cursor` is ahead of `told`.
+    /// When to send a progress frame, if `cursor` is ahead of `reported`.
     progress_due: Option<Instant>,
     /// Fires at `progress_due`, or at the deadline of a removed node.
     timer: Pin<Box<Sleep>>,
@@ -186,7 +186,7 @@ impl Outbound {
         if let Some(message) = self.next_events()? {
             return Ok(Some(message));
         }
-        // Orders come after events, because events cut sessions.
+        // Tap and publish requests come after events, because events cut sessions.
         if let Some(order) = self.watcher.next_order() {
             return Ok(Some(order));
         }

@@ -18,7 +18,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// A broker that reads no pending message for this long is disconnected, so that it reconnects and resyncs.
 const STALL: Duration = Duration::from_secs(30);
 
-/// The corresponding timeout during a snapshot, whose permit other brokers are waiting for.
+/// The stall timeout during a snapshot. It is shorter because other brokers may be waiting for the permit.
 const STALL_SNAPSHOT: Duration = Duration::from_secs(5);
 
 /// How often silence and stalls are checked.
@@ -49,7 +49,7 @@ pub(crate) async fn patience(links: Arc<Links>, stop: CancellationToken) {
 /// Returns why a broker must be disconnected, if it must.
 fn over(watcher: &Watcher, now: Moment, lease: Duration) -> Option<(CutOff, Status)> {
     if watcher.silent(now) > lease + SILENCE {
-        let status = Status::deadline_exceeded("nothing was heard from the broker for a lease");
+        let status = Status::deadline_exceeded("the broker was silent for longer than a lease");
         return Some((CutOff::Silent, status));
     }
     let patience = if watcher.sending().is_some() { STALL_SNAPSHOT } else { STALL };
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_silent_and_those_who_do_not_read_are_cut_off() {
+    fn silent_and_stalled_brokers_are_disconnected() {
         let watcher = Watcher::new(NodeId(7), IncarnationId([1; 16]), &Hello::default());
         let (short, long) = (Duration::from_secs(5), Duration::from_secs(60));
         let after = |seconds, lease| {
@@ -78,6 +78,6 @@ mod tests {
         assert_eq!(after(29, long), None);
         assert_eq!(after(31, long), Some(CutOff::Stalled));
         watcher.asked();
-        assert_eq!(after(31, long), None, "it reads");
+        assert_eq!(after(31, long), None, "the broker reads again");
     }
 }

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_make_one_answer() {
+    fn parts_are_assembled_into_one_response() {
         let mut queries = Queries::default();
         let mut answer = queries.ask(SessionsQuery::default()).expect("room");
         let query = queries.next().expect("unsent").query;
@@ -110,13 +110,13 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_bounded_and_can_be_taken_back() {
+    fn queries_are_bounded_and_can_be_cancelled() {
         let mut queries = Queries::default();
         let waiting: Vec<_> =
             (0..QUERIES_MAX).map(|_| queries.ask(SessionsQuery::default()).expect("room")).collect();
         assert!(queries.ask(SessionsQuery::default()).is_none(), "full");
         drop(waiting);
-        assert!(queries.next().is_none(), "nobody wants to know");
+        assert!(queries.next().is_none(), "cancelled queries are not sent");
         assert!(queries.ask(SessionsQuery::default()).is_some(), "room again");
     }
 }

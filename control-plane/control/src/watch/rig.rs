@@ -10,7 +10,7 @@ use revoq_consensus::{Dial, Leadership, Machine as _};
 use revoq_credentials::{Change, Event, Millis, NodeId, Revision, SealedTicketKeys, Settings};
 use revoq_lease::{Moment, NodeRow, Proof};
 use revoq_proto::v1::broker_message::{Ack, Cut, Hello, Message, Renew};
-use revoq_proto::v1::control_message::Message as Sent;
+use revoq_proto::v1::control_message::Message as ToBroker;
 use revoq_proto::v1::{self, BrokerMessage, ControlMessage};
 use revoq_rows::MemoryStore;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -120,7 +120,7 @@ impl Dial for NoDial {
     }
 }
 
-/// A replica that leads, at revision 10.
+/// A replica that is the leader, initially at revision 10.
 pub(crate) struct Rig {
     pub(crate) ground: Arc<TestGround>,
     pub(crate) keeper: Arc<LeaseKeeper>,
@@ -232,12 +232,12 @@ impl Rig {
         Broker { to_replica, from_replica: Box::pin(outbound(links, opening, gone.drop_guard())) }
     }
 
-    /// A broker that has everything up to `revision`.
+    /// Connects a broker that resumes from `revision`.
     pub(crate) async fn broker(&self, process: u8, revision: u64) -> Broker {
         self.broker_of(NODE, process, revision).await
     }
 
-    /// Like [`Rig::broker`], for another node. That node has no row, so its renewals are rejected.
+    /// Like [`TestReplica::broker`], for another node. That node has no row, so its renewals are rejected.
     pub(crate) async fn broker_of(&self, node: NodeId, process: u8, revision: u64) -> Broker {
         let broker = self.stream_of(node);
         let hello = Hello { incarnation: vec![process; 16].into(), revision, ..Hello::default() };
@@ -267,28 +267,28 @@ impl Broker {
         self.say(Message::Ack(Ack { revision, cuts })).await;
     }
 
-    pub(crate) async fn next(&mut self) -> Result<Sent, Status> {
+    pub(crate) async fn next(&mut self) -> Result<ToBroker, Status> {
         let next = timeout(Duration::from_secs(10), self.from_replica.next()).await;
-        let message = next.expect("a message within 10 s").expect("the stream goes on")?;
-        Ok(message.message.expect("a message says something"))
+        let message = next.expect("a message within 10 s").expect("the stream is open")?;
+        Ok(message.message.expect("the message is not empty"))
     }
 
     /// Summarizes the next message as its kind and its revision or sequence number.
     pub(crate) async fn hears(&mut self) -> String {
         match self.next().await {
-            Ok(Sent::Snapshot(chunk)) => format!("snapshot {}", chunk.revision),
-            Ok(Sent::Events(events)) => {
+            Ok(ToBroker::Snapshot(chunk)) => format!("snapshot {}", chunk.revision),
+            Ok(ToBroker::Events(events)) => {
                 let revision = |event: bytes::Bytes| {
                     <v1::Event as prost::Message>::decode(event).expect("an event").revision.to_string()
                 };
                 let revisions: Vec<String> = events.events.into_iter().map(revision).collect();
                 format!("events {}", revisions.join(" "))
             }
-            Ok(Sent::Progress(progress)) => format!("progress {}", progress.revision),
-            Ok(Sent::Grant(grant)) => format!("grant {}", grant.sequence),
-            Ok(Sent::Sessions(query)) => format!("query {}", query.query),
-            Ok(Sent::Tap(order)) => format!("tap {}", order.tap),
-            Ok(Sent::Publish(order)) => format!("publish {}", order.publish),
+            Ok(ToBroker::Progress(progress)) => format!("progress {}", progress.revision),
+            Ok(ToBroker::Grant(grant)) => format!("grant {}", grant.sequence),
+            Ok(ToBroker::Sessions(query)) => format!("query {}", query.query),
+            Ok(ToBroker::Tap(order)) => format!("tap {}", order.tap),
+            Ok(ToBroker::Publish(order)) => format!("publish {}", order.publish),
             Err(status) => format!("{:?}", status.code()),
         }
     }

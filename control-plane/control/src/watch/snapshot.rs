@@ -54,7 +54,7 @@ impl Snapshot {
         self.revision
     }
 
-    /// The next chunk; `None` after the last. `open` unseals ticket keys.
+    /// Returns the next chunk, or `None` after the last. `open` decrypts ticket keys.
     pub(crate) fn next_chunk(
         &mut self,
         open: &mut dyn FnMut(&SealedTicketKeys) -> Option<v1::TicketKeys>,
@@ -116,7 +116,7 @@ pub(super) mod tests {
                 once: None,
             };
             let applied = apply(&store, Revision(revision), &command).expect("readable");
-            applied.result.expect("a good command");
+            applied.result.expect("a valid command");
             store.commit(&applied.writes);
         }
         store
@@ -163,7 +163,7 @@ pub(super) mod tests {
         let setting = |change: &&v1::Change| matches!(change.change, Some(Change::Setting(_)));
         assert_eq!(chunks[0].changes.iter().filter(setting).count(), definitions().len());
         let sealed = |change: &v1::Change| matches!(change.change, Some(Change::TicketKeys(_)));
-        assert!(!chunks[0].changes.iter().any(sealed), "keys that do not open are left out");
+        assert!(!chunks[0].changes.iter().any(sealed), "undecryptable keys are omitted");
     }
 
     #[test]
@@ -183,6 +183,6 @@ pub(super) mod tests {
             chunks.into_iter().flat_map(|chunk| chunk.changes).filter_map(tenant).collect();
         names.sort();
         names.dedup();
-        assert_eq!(names.len(), 451, "and `default`");
+        assert_eq!(names.len(), 451, "including `default`");
     }
 }

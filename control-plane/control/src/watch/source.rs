@@ -11,10 +11,10 @@ pub(crate) type ChangeRows = Vec<(u64, Vec<u8>)>;
 
 /// Stored change rows.
 pub(crate) trait Rows: Send + Sync {
-    /// Rows after `after` in order, at most `limit`; `Ok(None)` if some of them are gone.
+    /// Returns at most `limit` rows after the revision `after`, in order, or `None` if some are compacted.
     fn changes(&self, after: u64, limit: usize) -> Result<Option<ChangeRows>, crate::Error>;
 
-    /// The event as it is handed to watchers.
+    /// Encodes an event for watchers.
     fn encode(&self, revision: u64, event: Event) -> FeedEvent;
 }
 
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn resumes_from_rows_and_goes_over_to_the_ring() -> Result<(), crate::Error> {
+    fn resumes_from_rows_and_switches_to_the_ring() -> Result<(), crate::Error> {
         let rows: BTreeMap<u64, usize> = (1..=1_000).map(|revision| (revision * 2, 10)).collect();
         let stored = Stored { floor: 100, rows };
         let feed = Feed::new(100, 1_000_000);
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_row_ends_in_a_snapshot_after_what_precedes_it() -> Result<(), crate::Error> {
+    fn an_oversized_row_requires_a_snapshot_after_the_earlier_events() -> Result<(), crate::Error> {
         let rows = BTreeMap::from([(1, 10), (2, EVENT_BYTES_MAX + 1), (3, 10)]);
         let stored = Stored { floor: 0, rows };
         let feed = Feed::new(10, 1_000);

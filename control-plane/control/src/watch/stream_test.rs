@@ -12,7 +12,7 @@ use super::rig::{NODE, Rig};
 
 async fn next_update(fence: &mut (impl Stream<Item = Result<FenceUpdate, Status>> + Unpin)) -> FenceUpdate {
     let update = tokio::time::timeout(std::time::Duration::from_secs(10), fence.next()).await;
-    update.expect("within 10 s").expect("the fence goes on").expect("no error")
+    update.expect("within 10 s").expect("the fence stream is open").expect("no error")
 }
 
 #[tokio::test]
@@ -24,14 +24,14 @@ async fn a_new_broker_gets_a_snapshot_then_events_then_its_grant() {
     rig.ground.commit.store(11, Ordering::SeqCst);
     let mut proofs = rig.ground.proofs.subscribe();
     broker.renew(1, 10).await;
-    proofs.wait_for(|proofs| *proofs >= 1).await.expect("the rig lives");
+    proofs.wait_for(|proofs| *proofs >= 1).await.expect("the replica is alive");
     rig.change(11, Vec::new());
     assert_eq!(broker.hears().await, "events 11");
     assert_eq!(broker.hears().await, "grant 1");
 }
 
 #[tokio::test]
-async fn a_broker_resumes_and_learns_of_what_passed() {
+async fn a_resuming_broker_gets_missed_events_and_progress() {
     let rig = Rig::new();
     rig.change(11, Vec::new());
     rig.change(12, Vec::new());
@@ -46,7 +46,7 @@ async fn a_broker_resumes_and_learns_of_what_passed() {
 }
 
 #[tokio::test]
-async fn a_broker_that_read_nothing_for_long_reads_rows_or_begins_anew() {
+async fn a_lagging_broker_catches_up_from_rows_or_a_snapshot() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 10).await;
     rig.change(11, Vec::new());
@@ -67,7 +67,7 @@ async fn a_broker_that_read_nothing_for_long_reads_rows_or_begins_anew() {
 }
 
 #[tokio::test]
-async fn a_view_of_a_lost_history_begins_anew() {
+async fn a_view_from_a_lost_history_is_replaced_by_a_snapshot() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 5_000).await;
     assert_eq!(broker.hears().await, "snapshot 10");
@@ -79,7 +79,7 @@ async fn a_view_of_a_lost_history_begins_anew() {
 }
 
 #[tokio::test]
-async fn one_stream_a_node() {
+async fn a_second_stream_of_a_node_replaces_the_first() {
     let rig = Rig::new();
     let mut first = rig.broker(1, 0).await;
     assert_eq!(first.hears().await, "snapshot 10");
@@ -100,7 +100,7 @@ async fn a_stream_begins_with_hello() {
 }
 
 #[tokio::test]
-async fn a_removed_node_is_told_and_sent_away() {
+async fn a_removed_node_is_notified_and_disconnected() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 10).await;
     rig.change(11, vec![Change::NodeRemoved(NODE)]);
@@ -110,7 +110,7 @@ async fn a_removed_node_is_told_and_sent_away() {
 }
 
 #[tokio::test]
-async fn a_question_is_answered_in_parts() {
+async fn a_query_response_may_arrive_in_parts() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 0).await;
     assert_eq!(broker.hears().await, "snapshot 10");
@@ -138,7 +138,7 @@ async fn a_fence_waits_for_the_gates() {
     broker.renew(1, 10).await;
     assert_eq!(broker.hears().await, "grant 1");
     rig.change(11, Vec::new());
-    let mut fence = Box::pin(rig.keeper.fence(11).await.expect("it leads"));
+    let mut fence = Box::pin(rig.keeper.fence(11).await.expect("the replica is the leader"));
     let update = next_update(&mut fence).await;
     assert!(!update.complete);
     assert_eq!(update.nodes[0].state(), FenceState::Waiting);
@@ -154,7 +154,7 @@ async fn a_fence_waits_for_the_gates() {
 }
 
 #[tokio::test]
-async fn renewals_that_come_together_share_a_proof() {
+async fn concurrent_renewals_share_a_leadership_proof() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 10).await;
     for sequence in 1..=4 {
@@ -169,7 +169,7 @@ async fn renewals_that_come_together_share_a_proof() {
 }
 
 #[tokio::test]
-async fn a_fence_of_what_is_not_committed_is_refused() {
+async fn a_fence_for_an_uncommitted_revision_is_rejected() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 10).await;
     broker.renew(1, 10).await;
@@ -179,14 +179,14 @@ async fn a_fence_of_what_is_not_committed_is_refused() {
 }
 
 #[tokio::test]
-async fn a_new_leader_learns_what_the_last_one_knew() {
+async fn a_new_leader_receives_earlier_acknowledgements() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 10).await;
     broker.renew(1, 10).await;
     assert_eq!(broker.hears().await, "grant 1");
     rig.change(11, Vec::new());
     assert_eq!(broker.hears().await, "events 11");
-    let mut fence = Box::pin(rig.keeper.fence(11).await.expect("it leads"));
+    let mut fence = Box::pin(rig.keeper.fence(11).await.expect("the replica is the leader"));
     assert!(!next_update(&mut fence).await.complete);
     broker.acknowledge(11, 2).await;
     assert!(next_update(&mut fence).await.complete);
@@ -212,7 +212,7 @@ async fn a_new_leader_learns_what_the_last_one_knew() {
 }
 
 #[tokio::test]
-async fn a_leadership_that_the_keeper_has_not_heard_of_answers_no_fence() {
+async fn fences_are_unavailable_after_an_unnoticed_reelection() {
     let rig = Rig::new();
     let mut broker = rig.broker(1, 10).await;
     broker.renew(1, 10).await;
@@ -222,7 +222,7 @@ async fn a_leadership_that_the_keeper_has_not_heard_of_answers_no_fence() {
     rig.ground.term.store(3, Ordering::SeqCst);
     rig.change(11, Vec::new());
     let refused = rig.keeper.fence(11).await.err().map(|status| status.code());
-    assert_eq!(refused, Some(Code::Unavailable), "the other may have granted leases");
+    assert_eq!(refused, Some(Code::Unavailable), "the other leader may have granted leases");
     broker.acknowledge(11, 1).await;
     broker.renew(2, 11).await;
     assert_eq!(broker.hears().await, "events 11");
@@ -235,7 +235,7 @@ async fn a_leadership_that_the_keeper_has_not_heard_of_answers_no_fence() {
         tokio::task::yield_now().await;
     };
     while !next_update(&mut fence).await.complete {}
-    assert_eq!(broker.hears().await, "grant 2", "the renewal was told to the new leader");
+    assert_eq!(broker.hears().await, "grant 2", "the renewal was resent to the new leader");
 }
 
 #[tokio::test]
@@ -245,7 +245,7 @@ async fn a_farewell_completes_the_fence() {
     broker.renew(1, 10).await;
     assert_eq!(broker.hears().await, "grant 1");
     rig.change(11, Vec::new());
-    let mut fence = Box::pin(rig.keeper.fence(11).await.expect("it leads"));
+    let mut fence = Box::pin(rig.keeper.fence(11).await.expect("the replica is the leader"));
     assert!(!next_update(&mut fence).await.complete);
     broker.say(Message::Farewell(Farewell {})).await;
     let update = next_update(&mut fence).await;

@@ -24,8 +24,8 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// Takes a report. The broker node's clock may be wrong, so its time counts only within the tolerance
-    /// before `now`.
+    /// Records a report. The broker node's clock may be wrong, so the reported time is clamped to the skew
+    /// tolerance before `now`.
     pub(crate) fn report(&self, report: &Report, now: Millis) {
         let time = Millis(report.time_ms).clamp(now.minus(SKEW_TOLERANCE_MS), now);
         let mut waiting = self.waiting.lock();
@@ -42,7 +42,7 @@ impl Usage {
         self.tell(&waiting);
     }
 
-    /// Waits until there is a command.
+    /// Waits until reports are pending.
     pub(crate) async fn reported(&self) {
         self.news.notified().await;
     }
@@ -63,7 +63,7 @@ impl Usage {
         times.into_iter().max().map(|time| Operation::RecordUsage { used, time })
     }
 
-    /// Reports that were dropped since the start.
+    /// Returns the number of reports dropped since startup.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
@@ -89,7 +89,7 @@ mod tests {
         usage.report(&report(0..1_500, 20), Millis(15));
         let mut sizes = Vec::new();
         while let Some(Operation::RecordUsage { used, time }) = usage.command() {
-            assert_eq!(time, Millis(15), "not beyond our own clock");
+            assert_eq!(time, Millis(15), "clamped to the replica's clock");
             sizes.push(used.len());
         }
         assert_eq!(sizes, [1_000, 500]);

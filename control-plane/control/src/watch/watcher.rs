@@ -42,7 +42,8 @@ struct State {
     farewell: bool,
 }
 
-/// A broker's state for a new leader: everything that the previous leader may have known.
+/// The lease state of a broker that is resent to a new leader: everything that the previous leader may have
+/// received.
 #[derive(Debug)]
 pub(crate) struct StandingOf {
     /// The broker's cumulative acknowledgement.
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_that_was_not_asked_for_is_dropped() {
+    fn an_unrequested_grant_is_dropped() {
         let watcher = watcher();
         watcher.grant(grant(1, 0));
         watcher.renew(renew(1, 5));
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_told_what_the_last_one_knew() {
+    fn acknowledgements_and_pending_renewals_are_kept_for_a_new_leader() {
         let watcher = watcher();
         watcher.renew(renew(1, 5));
         let cut = v1::broker_message::Cut { revision: 8, sessions: 2, gate_micros: 30 };

@@ -59,7 +59,7 @@ impl Watchers {
         self.streams.read().values().cloned().collect()
     }
 
-    /// How many brokers are served.
+    /// Returns the number of brokers served.
     pub(crate) fn count(&self) -> usize {
         self.streams.read().len()
     }

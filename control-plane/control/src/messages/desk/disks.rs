@@ -1,4 +1,4 @@
-//! The disk space of the replicas, as the leader of the message log learns it.
+//! Collects the disk space of every replica for the leader of the message log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,13 +15,13 @@ use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::plane::Plane;
 
-/// How long a replica may take to report its disk.
+/// How long a replica may take to report its disk space.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the report of a silent replica stays in force. One that has stopped must not hold back the
+/// How long the last report of an unresponsive replica stays valid. A stopped replica must not limit the
 /// others.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
-/// How long the sudden loss of most of a replica's space to other data is ignored, if the others form a
-/// quorum. If its disk is full, the replica exits meanwhile, and clients notice nothing.
+/// How long to ignore a sudden drop of a replica's capacity to less than half, provided that the other
+/// replicas form a quorum. If its disk is full, the replica exits meanwhile, and clients are unaffected.
 const SUDDEN_LOSS_GRACE: Duration = Duration::from_secs(20);
 
 /// The latest report of each replica, by node number.
@@ -29,7 +29,7 @@ const SUDDEN_LOSS_GRACE: Duration = Duration::from_secs(20);
 pub(super) struct Disks(BTreeMap<u64, (Instant, DiskSpace)>);
 
 impl Disks {
-    /// Queries every member of the group, and returns the reports that are in force.
+    /// Queries every member of the group, and returns the reports that are still valid.
     pub(super) async fn survey(&mut self, backing: &Backing) -> BTreeMap<u64, DiskSpace> {
         let status = backing.group.status();
         let reports =

@@ -23,7 +23,7 @@ use crate::blocking::off_the_workers;
 use crate::error::Error;
 use crate::lease::moment;
 
-/// The maximum bytes of commands queued for an entry. Above it, no stream is read.
+/// The maximum size of the commands that are queued for proposal, in bytes. Above it, no stream is read.
 const BACKLOG_MAX: usize = 8 * 1024 * 1024;
 /// The maximum number of the leader's own commands in flight. Each may need many entries, which are
 /// interleaved with those of broker nodes.
@@ -44,7 +44,7 @@ const CATCH_UP: Duration = Duration::from_secs(10);
 
 /// The result of a background task.
 enum News {
-    /// An entry was applied, or may never be.
+    /// A proposed entry was applied, or its outcome is unknown.
     Landed(Result<(), Error>),
     Proved(Option<Proof>),
     /// The node on this stream was sent the subscriptions of persistent sessions.
@@ -56,7 +56,7 @@ enum News {
     Looked(Result<Look, Error>),
     /// The totals of each tenant.
     Swept(Result<Vec<Sums>, Error>),
-    /// A task that issues chores has ended.
+    /// A task that issues the leader's own commands has ended.
     Followed(Result<(), Error>),
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Driver {
     /// The open streams, by node number.
     served: BTreeMap<u64, Served>,
     chores: (mpsc::Sender<Chore>, mpsc::Receiver<Chore>),
-    /// Chores that do not queue behind the others: connections wait for the decisions on wills.
+    /// Commands that bypass the ordinary queue, because connections wait for the decisions on wills.
     urgent_chores: mpsc::Receiver<Chore>,
     /// Notified when a will becomes pending.
     will_fired: Arc<Notify>,
@@ -100,13 +100,13 @@ impl Driver {
         let (group, plane) = (&backing.group, &backing.plane);
         plane.group.read_barrier().await?;
         plane.verify_time().await;
-        // Deadlines that are set by a time that is too early would all pass once a majority corrects it.
+        // Deadlines computed from a slow clock would all expire at once when a majority corrects the time.
         if plane.clock.verified().is_none() && !plane.is_only_voter() {
             return Err(Error::Unavailable("no majority has reported its clock yet".to_owned()));
         }
         let proof = group.prove_leadership().await?;
         if proof.term != term {
-            return Err(Error::Unavailable("the leadership has moved".to_owned()));
+            return Err(Error::Unavailable("the leader has changed".to_owned()));
         }
         // Also wait for the proposals of an earlier driver in this term, whose responses this one must not
         // see.
@@ -157,7 +157,7 @@ impl Driver {
                 _ = leadership.wait_for(|now| !now.is_leader || now.term != term) => return Ok(()),
                 published = self.published.recv() => match published {
                     Some(published) => self.handle_published(&published),
-                    None => return Err(Error::Unavailable("the state was replaced as a whole".to_owned())),
+                    None => return Err(Error::Unavailable("a snapshot replaced the state".to_owned())),
                 },
                 Some(news) = self.news.join_next() => self.handle_news(news)?,
                 Some(heard) = arrivals.heard.recv(), if self.desk.backlog() <= BACKLOG_MAX => {
@@ -166,7 +166,7 @@ impl Driver {
                 Some(chore) = self.chores.1.recv(), if self.desk.chores() < CHORES_MAX => {
                     self.desk.command(&chore.command());
                 }
-                // The ordinary chores and a tick leave room for these.
+                // The higher limit leaves room for urgent commands after the ordinary ones and a tick.
                 Some(chore) = self.urgent_chores.recv(), if self.desk.chores() < 2 * CHORES_MAX => {
                     self.desk.command(&chore.command());
                 }
@@ -275,7 +275,7 @@ impl Driver {
             News::Proved(proof) => self.desk.proved(moment(), proof),
             News::Announced { node, stream, told } => {
                 if let Err(error) = told {
-                    warn!(node, %error, "a broker node cannot be told what kept sessions want");
+                    warn!(node, %error, "cannot send the persistent subscriptions to a broker node");
                     self.end(node, stream, Status::unavailable("this replica cannot read its state"));
                 }
             }
@@ -313,7 +313,7 @@ impl Driver {
         self.desk.handle_holders(now, look.holders);
         let before = self.backing.plane.clock.stamp().0.saturating_sub(SPOKEN_WITHIN);
         self.desk.handle_unspoken(now, &look.unspoken, look.unspoken_until, before);
-        // A tick may exceed the limit, because the other chores can take long.
+        // A tick may exceed the limit, because the leader's other commands can be slow.
         if look.is_due && self.desk.chores() <= CHORES_MAX {
             self.desk.command(&Command::Tick);
         }
@@ -331,7 +331,7 @@ impl Driver {
                     }
                 }
             }
-            Heard::Closed { node, stream } => self.end(node, stream, Status::cancelled("the node ended it")),
+            Heard::Closed { node, stream } => self.end(node, stream, Status::cancelled("closed by the node")),
         }
     }
 
@@ -351,7 +351,7 @@ impl Driver {
         if self.served.get(&node).is_some_and(|served| served.link.stream == stream)
             && let Some(served) = self.served.remove(&node)
         {
-            debug!(node, reason = why.message(), "the stream of a broker node ends");
+            debug!(node, reason = why.message(), "closing the message stream of a broker node");
             self.desk.close(moment(), node);
             served.link.end(why);
             self.count_streams();

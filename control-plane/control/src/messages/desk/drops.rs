@@ -7,7 +7,7 @@ use revoq_message_log::query::Drops;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// The minimum time between two lines about one tenant.
+/// The minimum time between two log lines about one tenant.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The drops that have not been logged yet, by tenant.
@@ -23,7 +23,7 @@ impl DropLog {
         *sum = Drops { evicted: sum.evicted + drops.evicted, rejected: sum.rejected + drops.rejected };
     }
 
-    /// Logs the drops since the last time, unless that was less than [`INTERVAL`] ago.
+    /// Logs the accumulated drops, at most once per [`INTERVAL`].
     pub(super) fn flush_if_due(&mut self) {
         if !self.unlogged.is_empty() && self.logged_at.is_none_or(|then| then.elapsed() >= INTERVAL) {
             self.flush();

@@ -31,11 +31,11 @@ type Count = fn(&Sums) -> u64;
 
 /// The name, help text and source of each total.
 const STORED: [(&str, &str, Count); 5] = [
-    ("messages_waiting", "Messages that wait for kept sessions", |sums| sums.queued),
-    ("messages_sessions", "Sessions, with those of connected clients", |sums| sums.sessions),
+    ("messages_waiting", "Messages queued for persistent sessions", |sums| sums.queued),
+    ("messages_sessions", "Sessions, including those of connected clients", |sums| sums.sessions),
     ("messages_retained", "Retained messages", |sums| sums.retained),
-    ("messages_dropped", "Messages that ever made way for others, or found no room", |sums| sums.dropped),
-    ("messages_expired", "Messages that ever expired while they waited", |sums| sums.expired),
+    ("messages_dropped", "Total messages evicted or rejected at a limit", |sums| sums.dropped),
+    ("messages_expired", "Total messages that expired while queued", |sums| sums.expired),
 ];
 
 type Size = fn(&Disk) -> u64;
@@ -51,20 +51,20 @@ impl Figures {
     pub(crate) fn register(&self, registry: &mut Registry) {
         let Figures { entries, commands, streams, dropped_wills, stored, .. } = self;
         self.register_quotas(registry);
-        registry.register("messages_entries", "Entries of messages applied while leading", entries.clone());
+        registry.register("messages_entries", "Message log entries applied as leader", entries.clone());
         registry.register(
             "messages_commands",
-            "Commands of broker nodes applied while leading",
+            "Commands from broker nodes applied as leader",
             commands.clone(),
         );
         registry.register(
             "messages_streams",
-            "Broker nodes served as the leader of messages",
+            "Broker nodes connected to this replica as the message log's leader",
             streams.clone(),
         );
         registry.register(
             "messages_dropped_wills",
-            "Wills that were not authorized when they fired, while leading",
+            "Wills dropped by this leader because they were not authorized when triggered",
             dropped_wills.clone(),
         );
         for denial in WillDenial::ALL {
@@ -77,9 +77,9 @@ impl Figures {
     }
 
     fn register_quotas(&self, registry: &mut Registry) {
-        let help = "Queued messages evicted because of a quota, while leading";
+        let help = "Queued messages evicted by this leader because of a quota";
         registry.register("messages_evicted", help, self.evicted.clone());
-        let help = "Messages not stored because of a quota or low disk space, while leading";
+        let help = "Messages rejected by this leader because of a quota or low disk space";
         registry.register("messages_rejected", help, self.rejected.clone());
         registry.register(
             "messages_queued_bytes",

@@ -11,8 +11,8 @@ use crate::plane::Plane;
 
 /// The bytes that an entry adds to a batch of commands.
 const OVERHEAD: usize = 1024;
-const _: () = assert!(COMMAND_BYTES_MAX + OVERHEAD <= COMMAND_SIZE_MAX, "an entry holds any command");
-const _: () = assert!(COMMAND_BYTES_PORTABLE + OVERHEAD <= COMMAND_SIZE_PORTABLE, "also in earlier releases");
+const _: () = assert!(COMMAND_BYTES_MAX + OVERHEAD <= COMMAND_SIZE_MAX, "a command must fit in an entry");
+const _: () = assert!(COMMAND_BYTES_PORTABLE + OVERHEAD <= COMMAND_SIZE_PORTABLE, "also for older replicas");
 
 /// Replaces a command that no entry can hold with one whose outcome is `Unknown`. Otherwise its node would
 /// resend it forever, and no later command would be applied.

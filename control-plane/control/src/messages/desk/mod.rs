@@ -1,14 +1,14 @@
 //! Driver: the leader of the message log.
 //!
 //! ```text
-//!   Messages.Serve ──▶ Reception ──▶ Driver ──▶ leader::Desk ──▶ entries ──▶ Group
-//!        ▲                             │  ▲                                    │
-//!        └────────── frames ◀──────────┘  └────────── effects ◀── Machine ◀────┘
+//!   Messages.Serve ──▶ StreamAcceptor ──▶ LeaderDriver ──▶ LogLeader ──▶ entries ──▶ Group
+//!        ▲                                  │  ▲                                       │
+//!        └──────────── frames ◀─────────────┘  └───────────── effects ◀── Machine ◀────┘
 //! ```
 //!
-//! A replica has a [`Desk`](revoq_message_log::leader::Desk) while it is the group's leader. The value is created
-//! once all entries of earlier leaders are applied. Losing the leadership drops it and closes all streams,
-//! and broker nodes resend their unacknowledged commands to the next leader.
+//! A replica has a [`LogLeader`](revoq_message_log::leader::LogLeader) while it is the group's leader. The
+//! value is created once all entries of earlier leaders are applied. Losing the leadership drops it and
+//! closes all streams, and broker nodes resend their unacknowledged commands to the next leader.
 
 mod disks;
 mod driver;
@@ -124,9 +124,9 @@ pub(crate) async fn keep(backing: Arc<Backing>, mut arrivals: Arrivals, stop: Ca
                 }
             };
             match lead(&backing, term, &mut arrivals).await {
-                Ok(()) => info!(term, "another replica leads the messages"),
+                Ok(()) => info!(term, "this replica no longer leads the message log"),
                 Err(error) => {
-                    debug!(term, %error, "the desk of messages is closed");
+                    debug!(term, %error, "the driver of the message log's leader stopped");
                     sleep(RETRY).await;
                 }
             }
@@ -140,13 +140,13 @@ pub(crate) async fn keep(backing: Arc<Backing>, mut arrivals: Arrivals, stop: Ca
 
 async fn lead(backing: &Arc<Backing>, term: u64, arrivals: &mut Arrivals) -> Result<(), Error> {
     let mut driver = Driver::begin(Arc::clone(backing), term).await?;
-    info!(term, "this replica leads the messages");
+    info!(term, "this replica now leads the message log");
     driver.run(arrivals).await
 }
 
 fn refuse(heard: Heard) {
     if let Heard::Opened(_, link) = heard {
-        link.end(Status::failed_precondition("this replica does not lead"));
+        link.end(Status::failed_precondition("this replica is not the leader"));
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
         command.encode(&mut commands);
         let batches = vec![Batch { from, first: 1, commands: &commands }];
         let entry = Entry { time: 0, limits: LIMITS, batches }.encode().into();
-        let applied = revoq_message_log::apply(rows, index, &entry).expect("rows in memory are read");
+        let applied = revoq_message_log::apply(rows, index, &entry).expect("in-memory reads do not fail");
         rows.commit(&applied.writes);
         applied.effects.iter().any(|effect| matches!(effect, Effect::Answer { outcome: Outcome::More, .. }))
     }
@@ -185,7 +185,7 @@ mod tests {
         apply(&mut rows, 1, None, &Command::Greet(process));
         apply(&mut rows, 2, Some(process), &Command::Claim(claim));
         assert_eq!(query::tenants(&rows), Ok(vec!["gone".to_owned()]));
-        assert!((3..10).any(|index| !apply(&mut rows, index, None, &forget.command())), "it finishes");
+        assert!((3..10).any(|index| !apply(&mut rows, index, None, &forget.command())), "never finished");
         assert_eq!(query::tenants(&rows), Ok(Vec::new()));
     }
 }

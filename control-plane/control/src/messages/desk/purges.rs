@@ -22,16 +22,17 @@ use crate::machine::Credentials;
 /// A new leader repeats the purges of the last lease period plus this time, in case its predecessor did not
 /// finish them.
 const AGAIN: Duration = Duration::from_secs(60);
-/// After an authority or tenant ends, all sessions are scanned twice. The second scan runs a lease plus this
-/// time later, when no client that was authenticated before the change can still be accepted.
+/// After an authority or tenant becomes permanently invalid, all sessions are scanned twice. The second scan
+/// runs a lease plus this time later, when no client that was authenticated before the change can still be
+/// accepted.
 const LATER: Duration = Duration::from_secs(10);
 /// The step, in revisions, of the backward search for a point in time.
 const STRIDE: u64 = 1_000;
 
-/// Purges credentials as they end, starting with those that ended recently.
+/// Purges the sessions of credentials as they become permanently invalid, starting with recent changes.
 ///
 /// # Errors
-/// The state cannot be read. Otherwise it ends with the driver.
+/// The state cannot be read. Otherwise the task runs until the driver stops.
 pub(super) async fn follow(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -> Result<(), Error> {
     let lately = backing.plane.leases.lease() + AGAIN;
     let since = backing.plane.clock.stamp().0.saturating_sub(millis(lately));
@@ -55,7 +56,7 @@ pub(super) async fn follow(backing: Arc<Backing>, chores: mpsc::Sender<Chore>) -
                 later = Some(Instant::now() + backing.plane.leases.lease() + LATER);
             }
         }
-        // Some events are unavailable, so any credential may have ended.
+        // Some events are unavailable, so any credential may have become invalid.
         after = backing.plane.stale_read()?.applied();
         look_at_all(&backing, &chores).await?;
         later = Some(Instant::now() + backing.plane.leases.lease() + LATER);
@@ -80,8 +81,8 @@ fn revision_before(group: &Group<Credentials>, time: u64) -> Result<u64, Error> 
     Ok(revision)
 }
 
-/// Purges the credentials that an event ends. Returns `true` if it also ends credentials that it does not
-/// name, such as those of an authority or tenant.
+/// Purges the sessions of the credentials that an event permanently invalidates. Returns `true` if the event
+/// also invalidates credentials that it does not list, such as those of an authority or tenant.
 async fn purge(event: &Event, chores: &mpsc::Sender<Chore>) -> bool {
     let mut is_wide = false;
     for change in &event.changes {
@@ -105,7 +106,7 @@ async fn send(chores: &mpsc::Sender<Chore>, fingerprint: Fingerprint, revision: 
     let _ = chores.send(Chore::Purge(Purge { fingerprint, revision, publishes_wills: true })).await;
 }
 
-/// Purges the sessions of all credentials that have ended for any reason, and the data of deleted tenants.
+/// Purges the sessions of all permanently invalid credentials, and the data of deleted tenants.
 /// Returns `false` if it must be retried.
 async fn look_at_all(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) -> Result<bool, Error> {
     let state = Arc::clone(backing);
@@ -115,7 +116,7 @@ async fn look_at_all(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) -> Re
     }
     // The set of tenants is unknown while the credentials group has no quorum.
     let forgotten = forget_tenants(backing, chores).await;
-    Ok(forgotten.inspect_err(|error| debug!(%error, "deleted tenants keep their messages for now")).is_ok())
+    Ok(forgotten.inspect_err(|error| debug!(%error, "cannot purge deleted tenants yet")).is_ok())
 }
 
 /// Schedules the deletion of the data of deleted tenants.
@@ -142,7 +143,7 @@ async fn forget_tenants(backing: &Arc<Backing>, chores: &mpsc::Sender<Chore>) ->
     Ok(())
 }
 
-/// Returns a revision, and the credentials of sessions that have ended as of it.
+/// Returns the applied revision, and the credentials that have sessions but are permanently invalid at it.
 fn ended(backing: &Backing) -> Result<(u64, Vec<Fingerprint>), Error> {
     let (state, sessions) = (backing.plane.stale_read()?, backing.group.reader()?);
     let (mut ended, mut failed) = (Vec::new(), Ok(()));

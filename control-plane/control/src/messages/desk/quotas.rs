@@ -26,7 +26,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(3);
 /// The minimum time between two warnings about low disk space.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The result of one check.
+/// The result of one quota check.
 #[derive(Default)]
 struct Review {
     /// The commands that bring the committed limits up to date.
@@ -82,7 +82,7 @@ pub(super) async fn commit_limits(backing: Arc<Backing>, chores: mpsc::Sender<Ch
                     }
                 }
             }
-            Err(error) => debug!(%error, "cannot review the quotas"),
+            Err(error) => debug!(%error, "cannot check the quotas"),
         }
         pacer.wait().await;
     }

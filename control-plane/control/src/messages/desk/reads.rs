@@ -39,7 +39,7 @@ pub(super) fn look(backing: &Backing) -> Result<Look, Error> {
     let now = backing.plane.clock.stamp().0;
     let is_due = query::is_due(&reader, now)?;
     let mut unspoken = query::unspoken(&reader, WILLS)?;
-    // A will that a wrong clock stamped must not wait until that time comes.
+    // A will with a future timestamp from a wrong clock must not be delayed until that time.
     for will in unspoken.iter_mut().filter(|will| will.since > now + 2 * SKEW_TOLERANCE_MS) {
         will.since = 0;
     }

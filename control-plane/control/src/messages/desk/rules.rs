@@ -1,4 +1,4 @@
-//! Enables the rules of the message log, each as soon as every node knows it.
+//! Enables each upgrade rule of the message log as soon as every node supports it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use super::{Backing, Chore};
 use crate::error::Error;
 use crate::plane::{ACTOR, Plane};
 
-/// A feature in use keeps out the nodes that would diverge under its rule.
+/// Each rule with its feature. Once the feature is in use, nodes that would diverge under the rule are
+/// rejected.
 const RULES: [(Rule, Feature); 3] = [
     (Rule::AuthorizeWills, Feature::WillAuthorization),
     (Rule::SearchAllMembers, Feature::MemberSearch),
@@ -25,7 +26,7 @@ const BOOTSTRAP_POLL: Duration = Duration::from_millis(100);
 /// How often the nodes of a cluster that is being upgraded are queried.
 const UPGRADE_POLL: Duration = Duration::from_secs(1);
 
-/// Returns when every rule is enabled or on its way into the log.
+/// Returns when every rule is enabled or queued for proposal.
 ///
 /// # Errors
 /// The state cannot be read.

@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 /// The maximum number of incoming frames, from all streams, that wait for the driver. Beyond it, streams are
 /// not read.
 const HEARD_MAX: usize = 64;
-/// The corresponding limit in bytes. A larger frame waits alone.
+/// The maximum total size of the queued incoming frames, in bytes. A larger frame takes the whole budget.
 const HEARD_BYTES_MAX: u32 = 8 * 1024 * 1024;
 /// The maximum number of outgoing frames buffered per stream. The rest stay with the leader, which may skip
 /// messages.
@@ -25,7 +25,7 @@ const FRAMES_MAX: usize = 4;
 #[derive(Clone)]
 pub(crate) struct Reception {
     heard: mpsc::Sender<Heard>,
-    /// The free part of [`HEARD_BYTES_MAX`].
+    /// The free part of [`INBOUND_BYTES_MAX`].
     heard_bytes: Arc<Semaphore>,
     /// The number of the next stream.
     last: Arc<AtomicU64>,
@@ -43,7 +43,7 @@ pub(super) enum Heard {
     Closed { node: u64, stream: u64 },
 }
 
-/// The other end of a [`Reception`].
+/// The driver's end of the queue that a [`StreamAcceptor`] fills.
 pub(crate) struct Arrivals {
     pub(super) heard: mpsc::Receiver<Heard>,
     pub(super) room: Arc<Notify>,
@@ -61,7 +61,7 @@ pub(super) struct Link {
 impl Link {
     /// Ends the stream with a status.
     pub(super) fn end(self, why: Status) {
-        // The node may have ended it.
+        // The node may already have closed the stream.
         let _ = self.end.send(why);
     }
 }
@@ -83,7 +83,7 @@ impl Replies {
         }
         let ended = self.ended.take()?.await;
         Some(
-            Err(ended.unwrap_or_else(|_| Status::failed_precondition("this replica does not lead any more"))),
+            Err(ended.unwrap_or_else(|_| Status::failed_precondition("this replica lost the leadership"))),
         )
     }
 }
@@ -117,7 +117,7 @@ impl Reception {
     }
 }
 
-/// A frame that counts against [`HEARD_BYTES_MAX`] until it is dropped.
+/// A frame that counts against [`INBOUND_BYTES_MAX`] until it is dropped.
 struct Counted {
     items: Bytes,
     _permit: Option<OwnedSemaphorePermit>,
@@ -164,7 +164,7 @@ async fn hear(
     }
 }
 
-/// The first frame names the process.
+/// Reads the first frame, which identifies the node's process.
 async fn first(inbound: &mut Streaming<MessagesFrame>) -> Result<([u8; 16], Bytes), Status> {
     let first = inbound.message().await?.ok_or_else(|| Status::invalid_argument("the stream is empty"))?;
     let MessagesFrame { incarnation, items } = first;

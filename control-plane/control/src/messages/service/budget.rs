@@ -29,7 +29,7 @@ use crate::error::Error;
 
 /// The maximum number of concurrent reads.
 const READS_MAX: usize = 4;
-/// One broker node may hold the budget divided by this, so that a stalled node leaves room for the others.
+/// Each broker node may hold at most `1 / SHARES` of the budget, so that a stalled node cannot exhaust it.
 const SHARES: usize = 4;
 /// How long a read waits for memory. The broker node then tries another replica.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ pub(super) struct Budget {
 /// Bytes taken from a node's share and from the whole budget.
 type Permits = [OwnedSemaphorePermit; 2];
 
-/// The memory of one response.
+/// The memory reserved for one response.
 struct Reservation {
     _permits: Permits,
     bytes: i64,

@@ -112,15 +112,15 @@ impl Service for MessagesService {
 fn node<Q>(request: &Request<Q>) -> Result<u64, Status> {
     match caller(request) {
         Caller::Broker { node, .. } => Ok(node.0),
-        _ => Err(Status::permission_denied("the service Messages is for broker nodes")),
+        _ => Err(Status::permission_denied("only broker nodes may call the Messages service")),
     }
 }
 
-/// Names the leader, if it is known.
+/// Returns the error of a replica that is not the leader, with the leader's address if it is known.
 fn not_leading(leader: Option<&str>) -> Status {
     let mut status = Status::failed_precondition(match leader {
-        Some(_) => "this replica does not lead the messages",
-        None => "this replica does not lead the messages, and knows no leader",
+        Some(_) => "this replica is not the leader of the message log",
+        None => "this replica is not the leader of the message log, and no leader is known",
     });
     if let Some(leader) = leader.and_then(|leader| MetadataValue::try_from(leader).ok()) {
         status.metadata_mut().insert("leader", leader);

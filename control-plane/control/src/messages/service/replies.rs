@@ -46,7 +46,7 @@ pub(super) fn resume(reader: &StateReader, request: &v1::ResumeRequest) -> Resul
     Ok(reply)
 }
 
-/// Adds all exchanges to a reply, with as many of their messages as fit. Returns whether all did.
+/// Adds all in-flight packets to a reply, with as many of their messages as fit. Returns whether all fit.
 fn add_in_flight(
     reader: &StateReader,
     (tenant, session): (&str, Position),
@@ -75,7 +75,7 @@ fn add_in_flight(
     Ok(is_complete)
 }
 
-/// Reads the first of the requested in-flight messages.
+/// Reads the requested in-flight messages in order, until the page is full.
 fn messages(reader: &StateReader, request: &v1::ResumeRequest) -> Result<Vec<StoredMessage>, Error> {
     let (mut messages, mut bytes) = (Vec::new(), 0);
     for position in request.messages.iter().copied().map(Position) {
@@ -96,7 +96,7 @@ fn subscription(
     Subscription { filter, queue: number.unwrap_or_default().0, terms: terms.into(), reads_after }
 }
 
-/// Names a message without its contents.
+/// Returns a reference to a message: its position without its contents.
 fn reference(position: Position) -> StoredMessage {
     StoredMessage { position: position.0, ..StoredMessage::default() }
 }
@@ -136,7 +136,7 @@ fn page(reader: &StateReader, request: &v1::PageRequest) -> Result<v1::PageReply
     Ok(v1::PageReply { messages, until: page.until.0 })
 }
 
-/// A `wanted` of 0 selects the maximum.
+/// Clamps a requested limit to the maximum. A request of 0 selects the maximum.
 fn at_most(wanted: u32, most: usize) -> usize {
     match usize::try_from(wanted) {
         Ok(0) | Err(_) => most,
@@ -153,7 +153,7 @@ pub(super) fn retained(
     let filter =
         filter.map_err(|_| Error::invalid("filter", &request.filter, "it must be a topic filter"))?;
     let next = Some(after).filter(|after| !after.is_empty()).map(|after| after.parse::<Topic>()).transpose();
-    let mut next = next.map_err(|_| Error::invalid("after", after, "it must be the topic of a reply"))?;
+    let mut next = next.map_err(|_| Error::invalid("after", after, "it must be `next` of an earlier reply"))?;
     let (limit, mut found) = (at_most(*messages_max, PAGE_MESSAGES_MAX), Vec::new());
     for _ in 0..RETAINED_QUERIES_MAX {
         (found, next) = query::retained(reader, tenant, &filter, next.as_ref(), limit)?;

@@ -31,7 +31,7 @@ struct Client<'a> {
     certificate: Option<Certificate>,
     password: Option<Password>,
     token: Option<Token>,
-    /// One of its credentials is in the denied set.
+    /// One of the client's credentials is in the denied set.
     is_denied: bool,
 }
 
@@ -40,7 +40,7 @@ impl<'a> Authorizer<'a> {
         Ok(Authorizer { state, now, admissions: Admissions::new(state)?, policies: BTreeMap::new() })
     }
 
-    /// The inner result is the verdict.
+    /// Authorizes one will. The outer error is a read failure; the inner result is the verdict.
     pub(super) fn authorize(&mut self, will: &PendingWill) -> Result<Result<(), WillDenial>, ReadError> {
         let Ok(tenant) = will.tenant.parse::<TenantName>() else { return Ok(Err(WillDenial::Undecidable)) };
         let state = self.state;
@@ -73,7 +73,7 @@ impl<'a> Authorizer<'a> {
 }
 
 impl<'a> Client<'a> {
-    /// `None`: the stored device name is not valid.
+    /// Reads the author's credentials. Returns `None` if the stored device name is invalid.
     fn read(
         state: &dyn Reader,
         tenant: &'a TenantName,
@@ -91,7 +91,7 @@ impl<'a> Client<'a> {
         Ok(Some(Client { tenant, device, id: &author.client_id, certificate, password, token, is_denied }))
     }
 
-    /// Whether a broker node would accept its credentials now.
+    /// Whether a broker node would accept the client's credentials now.
     fn is_admitted(&self, admissions: &mut Admissions<'_>, now: Millis) -> Result<bool, ReadError> {
         let (tenant, device) = (self.tenant.clone(), self.device.clone());
         let mut principal = Principal { tenant, device, credential: Credential::Anonymous, secret: None };

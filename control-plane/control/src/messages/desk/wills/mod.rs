@@ -26,14 +26,14 @@ const RETRY: Duration = Duration::from_millis(100);
 /// is a new one.
 ///
 /// # Errors
-/// The message log cannot be read. Otherwise it ends with the driver.
+/// The message log cannot be read. Otherwise the task runs until the driver stops.
 pub(super) async fn authorize(
     backing: Arc<Backing>,
     fired: Arc<Notify>,
     chores: mpsc::Sender<Chore>,
 ) -> Result<(), Error> {
     let mut after = Position::START;
-    // Room first, so that a decision does not age in the channel.
+    // Reserve channel capacity first, so that a decision does not go stale while it waits to be sent.
     while let Ok(room) = chores.reserve().await {
         let group = backing.group.clone();
         let wills = off_the_workers(move || Ok(query::pending_wills(&group.reader()?, after)?)).await?;
@@ -69,7 +69,7 @@ async fn decide(backing: &Backing, wills: Vec<PendingWill>) -> Result<Vec<WillDe
         let mut decisions = Vec::with_capacity(wills.len());
         for (will, verdict) in wills.iter().zip(verdicts) {
             if let Err(denial) = verdict {
-                debug!(tenant = will.tenant, cause = denial.name(), "a will is dropped");
+                debug!(tenant = will.tenant, cause = denial.name(), "dropping an unauthorized will");
                 figures.dropped_wills(denial).inc();
             }
             decisions.push(WillDecision { will: will.position, is_authorized: verdict.is_ok() });
