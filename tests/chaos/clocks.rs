@@ -1,4 +1,4 @@
-//! One wrong wall clock causes no irreversible step, and blocks no revocation.
+//! A single wrong wall clock causes no irreversible change and blocks no revocation.
 
 use std::time::Duration;
 
@@ -15,12 +15,13 @@ const DAY_S: i64 = 86_400;
 /// Longer than a 7-day certificate and the 30 days for which its denial outlives it.
 const JUMP_S: i64 = 40 * DAY_S;
 
-/// With a lease that a busy machine does not let lapse.
+/// Uses the default lease, which is long enough not to expire on a busy machine.
 fn plan(replicas: usize) -> Plan {
     Plan { replicas, brokers: 1, settings: vec![("sessions", "replicated")], ..Plan::default() }
 }
 
-/// State that a jump of 40 days would destroy: a denial, a persistent session, a queued and a retained message.
+/// State that a jump of 40 days would destroy: a denial, a persistent session, a queued message and a
+/// retained message.
 struct Perishables {
     revoked: Device,
     device: Device,
@@ -69,7 +70,8 @@ fn persistent(client_id: &str, expiry_s: u32) -> Result<Connect> {
     Ok(connect)
 }
 
-/// Retries: when its replica's clock jumps, a broker node suspects a pause, and accepts nobody until its next lease.
+/// Connects with retries. When its replica's clock jumps, a broker node suspects that it was paused, and
+/// accepts no client until its next lease.
 async fn connect(fleet: &Fleet, device: &Device, connect: Connect) -> Result<Client> {
     until("the client is accepted", WITHIN, || async {
         Ok(Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, connect.clone()).await?.ok())
@@ -77,7 +79,8 @@ async fn connect(fleet: &Fleet, device: &Device, connect: Connect) -> Result<Cli
     .await
 }
 
-/// Waits for a will that the end of a one-second session triggers. By then the log has expired all that it considers due.
+/// Waits for the will of a session that expires after one second. By then the message log has expired
+/// everything that it considers due.
 async fn expect_expiry_to_run(fleet: &Fleet, device: &Device) -> Result<()> {
     let mut observer = connect(fleet, device, persistent("observer", 0)?).await?;
     observer.subscribe("will").await?;
@@ -88,7 +91,8 @@ async fn expect_expiry_to_run(fleet: &Fleet, device: &Device) -> Result<()> {
     Ok(())
 }
 
-/// Issues a certificate through replica `n`, which must be valid now, and revokes it there with confirmation.
+/// Issues a certificate through replica `n`, checks that it is valid now, and revokes it through the same
+/// replica. Every broker node must confirm.
 async fn issue_and_revoke_through(fleet: &Fleet, n: usize, name: &str) -> Result<()> {
     let device = access::issue(fleet.channel(n)?, "default", access::AUTHORITY, name).await?;
     let client = connect(fleet, &device, persistent(name, 0)?).await?;
@@ -98,7 +102,7 @@ async fn issue_and_revoke_through(fleet: &Fleet, n: usize, name: &str) -> Result
     Ok(())
 }
 
-/// Waits until the metric of replica `n` shows this skew, to the minute.
+/// Waits until replica `n` reports this clock skew, to within a minute.
 async fn wait_for_skew(fleet: &Fleet, n: usize, seconds: i64) -> Result<()> {
     until(&format!("a skew of {seconds} s"), WITHIN, || async {
         let skew = fleet.replica_metric(n, "revoq_control_clock_skew_seconds").await?;
@@ -146,7 +150,7 @@ async fn a_follower_40_days_ahead_destroys_nothing() -> Result<()> {
     let follower = (leader + 1) % 3;
     let clock = FakeClock::new(&fleet, follower)?;
     clock.set(JUMP_S)?;
-    // Without a checkpoint only the other replicas can tell it the time.
+    // Without a checkpoint, the follower can learn the time only from the other replicas.
     std::fs::remove_file(fleet.data(follower).join("clock.toml")).ok();
     clock.restart(&fleet, follower).await?;
     issue_and_revoke_through(&fleet, follower, "pump").await?;
@@ -208,13 +212,13 @@ async fn a_single_replica_that_jumps_destroys_nothing_even_after_a_restart() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_time_that_was_committed_does_not_wedge_the_log() -> Result<()> {
+async fn a_committed_wrong_time_does_not_block_the_log() -> Result<()> {
     let (fleet, clock) = single_replica().await?;
     let Perishables { device, .. } = Perishables::create(&fleet).await?;
     move_cluster_time(&fleet, &clock, (0, JUMP_S)).await?;
     expect_expiry_to_run(&fleet, &device).await?;
     let client = connect(&fleet, &device, persistent("offline", HOUR_S)?).await?;
-    ensure!(!client.is_session_present(), "a confirmed jump expires sessions");
+    ensure!(!client.is_session_present(), "the session survived a confirmed jump");
     drop(client);
 
     move_cluster_time(&fleet, &clock, (JUMP_S, 0)).await?;
@@ -249,7 +253,7 @@ async fn replicas_of_the_previous_release_outvote_a_wrong_clock() -> Result<()> 
 
     let request = v1::CreateJoinTokenRequest { kind: v1::NodeKind::Broker.into(), uses: 1, ttl_ms: 1_000 };
     let token = v1::cluster_client::ClusterClient::new(fleet.channel(2)?).create_join_token(request).await?;
-    ensure!(token.into_inner().expires_ms < now_ms()? + 60_000, "issued by the wrong clock");
+    ensure!(token.into_inner().expires_ms < now_ms()? + 60_000, "the token expires by the wrong clock");
     issue_and_revoke_through(&fleet, 2, "pump").await?;
     perishables.expect_intact(&fleet).await
 }

@@ -1,5 +1,7 @@
-//! Kill -9 of the leader in the middle of suspensions: what was acknowledged holds, what was cut off is unknown and
-//! never called done, and what was refused has not happened.
+//! Kills the leader with SIGKILL during a series of suspensions.
+//!
+//! Acknowledged changes must survive, interrupted calls must be reported as unknown, and rejected changes
+//! must have no effect.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,24 +22,23 @@ use tonic::{Code, Status};
 use crate::support::{fence, rounds, spread};
 use crate::watchers::Watchers;
 
-/// Administrators that work side by side.
+/// The number of concurrent administrators.
 const WORKERS: usize = 4;
-/// From the kill of a leader to the first change that its successor commits.
+/// Time limit from killing the leader to the first change that its successor commits.
 const COMMITS_WITHIN: Duration = Duration::from_secs(2);
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// What an administrator was told about one suspension.
+/// The outcome of one suspension, as reported to the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Told {
-    /// It is done.
+    /// The change was committed.
     Done,
-    /// Nothing has happened.
+    /// The change had no effect.
     Refused,
-    /// It may have happened.
+    /// The change may have been committed.
     Unknown,
 }
 
-/// One suspension.
 struct Attempt {
     device: Device,
     told: Told,
@@ -45,7 +46,7 @@ struct Attempt {
     answered: Instant,
 }
 
-/// The devices of one round and what has become of them.
+/// The devices of one round, and the workers' progress through them.
 struct Round {
     devices: Vec<Device>,
     next: AtomicUsize,
@@ -59,7 +60,7 @@ impl Round {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_acknowledged_survives_a_kill_of_the_leader() -> Result<()> {
+async fn acknowledged_changes_survive_a_leader_crash() -> Result<()> {
     let (kills, suspensions) = (rounds(3, 10), rounds(67, 1_000));
     let fleet = Arc::new(Fleet::start(Plan { brokers: 1, ..Plan::default() }).await?);
     let mut first_commits = Vec::new();
@@ -85,11 +86,11 @@ async fn what_is_acknowledged_survives_a_kill_of_the_leader() -> Result<()> {
     let [done, refused, unknown] = told;
     eprintln!("{done} suspensions done, {refused} refused, {unknown} unknown");
     eprintln!("from the kill to the first commit: {}", spread(&first_commits));
-    ensure!(first_commits.iter().all(|took| *took <= COMMITS_WITHIN), "over {COMMITS_WITHIN:?}");
+    ensure!(first_commits.iter().all(|took| *took <= COMMITS_WITHIN), "slower than {COMMITS_WITHIN:?}");
     Ok(())
 }
 
-/// Issues certificates, many at a time.
+/// Issues certificates in concurrent batches.
 async fn issue(fleet: &Arc<Fleet>, round: usize, count: usize) -> Result<Vec<Device>> {
     let mut devices = Vec::with_capacity(count);
     for first in (0..count).step_by(WORKERS * 4) {
@@ -105,8 +106,10 @@ async fn issue(fleet: &Arc<Fleet>, round: usize, count: usize) -> Result<Vec<Dev
     Ok(devices)
 }
 
-/// Suspends all devices through all replicas, and by the command line; kills the leader meanwhile, and starts it again.
-/// Gives the attempts, and the moments before and after the kill.
+/// Suspends all devices through all replicas and `revoqctl`. Kills the leader meanwhile, and restarts it
+/// afterwards.
+///
+/// Returns the attempts, and the times just before and after the kill.
 async fn suspend_and_kill(fleet: &Arc<Fleet>, devices: Vec<Device>) -> Result<(Vec<Attempt>, [Instant; 2])> {
     let kill_at = rand::rng().random_range(devices.len() / 5..devices.len() / 2);
     let round = Arc::new(Round { devices, next: AtomicUsize::new(0), answered: AtomicUsize::new(0) });
@@ -116,7 +119,7 @@ async fn suspend_and_kill(fleet: &Arc<Fleet>, devices: Vec<Device>) -> Result<(V
     }
     workers.spawn(work_by_command(Arc::clone(fleet), Arc::clone(&round)));
     let leader = fleet.leader().await?;
-    until("it is time for the kill", RECOVERS_WITHIN, || async {
+    until("enough requests have completed", RECOVERS_WITHIN, || async {
         Ok((round.answered.load(Ordering::SeqCst) >= kill_at).then_some(()))
     })
     .await?;
@@ -131,7 +134,7 @@ async fn suspend_and_kill(fleet: &Arc<Fleet>, devices: Vec<Device>) -> Result<(V
     Ok((attempts, [killed, gone]))
 }
 
-/// One administrator, who asks one replica after the other.
+/// Runs one administrator, which sends its requests to the replicas in turn.
 async fn work(fleet: Arc<Fleet>, round: Arc<Round>, worker: usize) -> Result<Vec<Attempt>> {
     let channels = (0..fleet.replicas()).map(|n| fleet.channel(n)).collect::<Result<Vec<_>>>()?;
     let mut attempts = Vec::new();
@@ -146,21 +149,21 @@ async fn work(fleet: Arc<Fleet>, round: Arc<Round>, worker: usize) -> Result<Vec
         attempts.push(Attempt { device, told, sent, answered });
         round.answered.fetch_add(1, Ordering::SeqCst);
         if told != Told::Done {
-            // Or the devices would all be spent before there is a leader again.
+            // Back off, or all devices would be used up before a new leader is elected.
             sleep(Duration::from_millis(200)).await;
         }
     }
     Ok(attempts)
 }
 
-/// What the answer of a replica, or its absence, says.
+/// Classifies a replica's response or a transport error.
 fn told(answer: Result<(), Status>) -> Result<Told> {
     let Err(status) = answer else { return Ok(Told::Done) };
     if is_unsent(&status) {
         return Ok(Told::Refused);
     }
     let is_transport = std::error::Error::source(&status).is_some();
-    // The replica itself says so, or the connection to it broke.
+    // The outcome is unknown only if the replica reports that, or if the connection broke.
     ensure!(is_transport || status.code() == Code::Unknown, "neither done, refused nor unknown: {status:?}");
     ensure!(is_transport || status.message().contains("read before you try again"), "{status:?}");
     eprintln!(
@@ -172,7 +175,7 @@ fn told(answer: Result<(), Status>) -> Result<Told> {
     Ok(Told::Unknown)
 }
 
-/// As [`work`], by `revoqctl`, which tells by its exit code.
+/// Like [`suspend_by_grpc`], but runs `revoqctl` and classifies its exit code.
 async fn work_by_command(fleet: Arc<Fleet>, round: Arc<Round>) -> Result<Vec<Attempt>> {
     let mut attempts = Vec::new();
     while let Some(device) = round.take() {
@@ -190,7 +193,7 @@ async fn work_by_command(fleet: Arc<Fleet>, round: Arc<Round>) -> Result<Vec<Att
     Ok(attempts)
 }
 
-/// Every replica says the same, and it is what the administrators were told.
+/// Checks that the state on every replica matches the reported outcomes.
 async fn check_reads(fleet: &Fleet, attempts: &[Attempt]) -> Result<()> {
     for n in 0..fleet.replicas() {
         let suspended = suspended(fleet, n).await?;
@@ -201,7 +204,7 @@ async fn check_reads(fleet: &Fleet, attempts: &[Attempt]) -> Result<()> {
                 Told::Refused => !is_suspended,
                 Told::Unknown => true,
             };
-            ensure!(fits, "{} was {told:?}, and replica {} says {is_suspended}", device.name, n + 1);
+            ensure!(fits, "{}: {told:?}, but replica {} has suspended={is_suspended}", device.name, n + 1);
         }
     }
     Ok(())
@@ -229,9 +232,9 @@ async fn suspended(fleet: &Fleet, n: usize) -> Result<BTreeSet<Vec<u8>>> {
     }
 }
 
-/// A broker lets in whom it should.
+/// Checks that the broker accepts or rejects each device according to the reported outcome.
 async fn check_connections(fleet: &Fleet, attempts: &[Attempt]) -> Result<()> {
-    // Its fence shows that the broker is up to date.
+    // Once this device's fence is confirmed, the broker is up to date.
     let witness = fleet.issue(&format!("witness-{:08x}", rand::rng().random::<u32>())).await?;
     let leader = fleet.leader().await?;
     fence(fleet, leader, Transition::Suspend, &witness).await?.expect(0, FenceState::Confirmed)?;
@@ -242,7 +245,7 @@ async fn check_connections(fleet: &Fleet, attempts: &[Attempt]) -> Result<()> {
             Told::Refused => is_let_in,
             Told::Unknown => true,
         };
-        ensure!(fits, "{} was {told:?}, and the broker says {is_let_in}", device.name);
+        ensure!(fits, "{}: outcome {told:?}, but accepted = {is_let_in}", device.name);
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
-//! A broker that is cut off from the control plane, in both directions or in one: it stops by itself, in time, and the
-//! fence completes without it. It resumes by revision.
+//! A broker that is partitioned from the control plane, in one or both directions.
+//!
+//! The broker must stop serving in time, and the fence must complete without it. Once the partition heals,
+//! the broker resumes its watch from its last revision.
 
 use std::time::{Duration, Instant};
 
@@ -11,23 +13,24 @@ use tokio::task::JoinHandle;
 
 use crate::support::{Fenced, GRACE, LEASE, SLACK, bound, fence};
 
-/// The broker that is cut off.
+/// The partitioned broker.
 const LOST: usize = 0;
-/// The one that is not.
+/// The broker that stays connected.
 const OTHER: usize = 1;
-/// A broker finds its way back within this: it notices that a stream is dead, and pauses between two attempts.
+/// Time limit for a broker to reconnect. It must first detect the dead stream, and it backs off between
+/// attempts.
 const BACK_WITHIN: Duration = Duration::from_secs(20);
 
-/// Devices with sessions on both brokers.
+/// A cluster with two brokers, a device to suspend, and an unaffected device.
 struct Scene {
     fleet: Fleet,
     denied: Device,
     bystander: Device,
 }
 
-/// Packets from the first host to the second.
+/// One direction of traffic: from the first host to the second.
 type Way = (Host, Host);
-/// When a session ended, and how.
+/// A task that returns when and how a session ended.
 type Ending = JoinHandle<Result<(Instant, End)>>;
 
 impl Scene {
@@ -37,7 +40,7 @@ impl Scene {
         Ok(Scene { fleet, denied, bystander })
     }
 
-    /// Connects a device to a broker, and waits for the end of that session beside everything else.
+    /// Connects a device to a broker, and spawns a task that waits for the session to end.
     async fn session(&self, broker: usize, device: &Device) -> Result<Ending> {
         let client = self.fleet.connect(broker, device, &format!("{}-{broker}", device.name)).await?;
         Ok(tokio::spawn(async move {
@@ -46,10 +49,12 @@ impl Scene {
         }))
     }
 
-    /// When the lost broker says that it is not ready, after which its sessions live on the grace; and such a session.
+    /// Waits until the partitioned broker reports that it is not ready, which starts the grace period.
+    ///
+    /// Returns that time, and a client that is still being served.
     async fn unready(&self) -> Result<(Instant, Client)> {
         let mut patient = self.fleet.connect(LOST, &self.bystander, "patient").await?;
-        let unready = until("the broker turns unready", LEASE + GRACE + SLACK, || async {
+        let unready = until("the broker becomes unready", LEASE + GRACE + SLACK, || async {
             let (is_ready, text) = self.fleet.readiness(LOST).await?;
             Ok((!is_ready && text.contains("live on the grace")).then(Instant::now))
         })
@@ -58,7 +63,7 @@ impl Scene {
         Ok((unready, patient))
     }
 
-    /// The lost broker serves nobody: as it says, and as devices see it.
+    /// Checks that the partitioned broker reports all sessions closed, and rejects new clients.
     async fn is_lapsed(&self) -> Result<()> {
         let (is_ready, text) = self.fleet.readiness(LOST).await?;
         ensure!(!is_ready && text.contains("all sessions are closed"), "{text}");
@@ -67,7 +72,7 @@ impl Scene {
         Ok(())
     }
 
-    /// The broker is back with what it missed, and nobody is shut out for good.
+    /// Heals the partition, and checks that the broker catches up and that reactivation works.
     async fn is_back(&self, log: usize, fenced: &Fenced) -> Result<()> {
         let fleet = &self.fleet;
         let healed = Instant::now();
@@ -75,12 +80,12 @@ impl Scene {
         fleet.broker_ready(LOST, BACK_WITHIN).await?;
         eprintln!("ready again {:?} after the cut was healed", healed.elapsed());
         let log = fleet.broker_process(LOST).log_since(log);
-        ensure!(log.contains("watch lost") && !log.contains("snapshot"), "it did not resume:\n{log}");
+        ensure!(log.contains("watch lost") && !log.contains("snapshot"), "no resumed watch:\n{log}");
         let view = fleet.metric(LOST, "revoq_broker_view_revision", "").await?;
         ensure!(view >= fenced.update.revision as f64, "the view is at {view}");
         let leader = fleet.leader().await?;
         for broker in [LOST, OTHER] {
-            ensure!(fleet.try_connect(broker, &self.denied, "denied").await?.is_err(), "let in at {broker}");
+            ensure!(fleet.try_connect(broker, &self.denied, "denied").await?.is_err(), "broker {broker}");
             fleet.connect(broker, &self.bystander, "bystander").await?.ping().await?;
         }
         let reactivated = fence(fleet, leader, Transition::Reactivate, &self.denied).await?;
@@ -91,11 +96,11 @@ impl Scene {
         Ok(())
     }
 
-    /// Cuts these ways, and suspends a device while the broker cannot hear of it. `through` is the replica that another
-    /// administrator uses.
+    /// Blocks the given directions, suspends a device through replica `through`, and checks that the broker
+    /// is fenced.
     async fn is_fenced(&self, ways: &[Way], through: usize) -> Result<Fenced> {
         let fleet = &self.fleet;
-        // It may hear of the change, and cut whom that denies, although nobody hears of that.
+        // If the broker can still receive, it learns of the change and cuts the device, but cannot confirm.
         let hears = !ways.iter().any(|(_, to)| *to == Host::Broker(LOST));
         let sessions = [self.session(LOST, &self.denied).await?, self.session(LOST, &self.bystander).await?];
         let elsewhere = self.session(OTHER, &self.denied).await?;
@@ -103,19 +108,19 @@ impl Scene {
         fleet.hosts().cut_ways(ways).await?;
         let (fenced, (unready, mut patient)) =
             tokio::try_join!(fence(fleet, through, Transition::Suspend, &self.denied), self.unready())?;
-        // That is what the fence says: from now on not one packet is served.
+        // A completed fence guarantees that no further packet is served.
         let served = patient.publish_acknowledged("after", "the fence").await;
         ensure!(served.is_err(), "a packet was served after the fence");
         fenced.expect(LOST, FenceState::Fenced)?;
         fenced.expect(OTHER, FenceState::Confirmed)?;
         let most = bound(LEASE, GRACE);
-        ensure!(fenced.took <= most + SLACK, "the fence took {:?} of {most:?}", fenced.took);
+        ensure!(fenced.took <= most + SLACK, "the fence took {:?}, the bound is {most:?}", fenced.took);
         ensure!(unready - cut <= LEASE + SLACK, "unready only after {:?}", unready - cut);
         let denied = if hears { ReasonCode::AdministrativeAction } else { ReasonCode::UseAnotherServer };
         for (session, code) in sessions.into_iter().zip([denied, ReasonCode::UseAnotherServer]) {
             let (ended, end) = session.await??;
             ensure!(end == End::Disconnect(code), "{end:?}");
-            // The client learns of it a little later than its gate was shut.
+            // The client notices the cut slightly after its gate is shut.
             ensure!(ended <= fenced.at + SLACK, "a session ended {:?} after the fence", ended - fenced.at);
             eprintln!("unready {:?}, closed {:?} after the cut", unready - cut, ended - cut);
         }
@@ -129,12 +134,12 @@ impl Scene {
     }
 }
 
-/// What the lost broker sends to the replicas.
+/// The directions from the partitioned broker to the replicas.
 fn to_control(fleet: &Fleet) -> Vec<Way> {
     (0..fleet.replicas()).map(|n| (Host::Broker(LOST), Host::Replica(n))).collect()
 }
 
-/// What they send to it.
+/// The directions from the replicas to the partitioned broker.
 fn to_broker(fleet: &Fleet) -> Vec<Way> {
     to_control(fleet).into_iter().map(|(broker, replica)| (replica, broker)).collect()
 }
@@ -148,21 +153,21 @@ async fn cut_off(choose: impl FnOnce(&Fleet) -> Vec<Way>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_is_cut_off_is_fenced_and_comes_back() -> Result<()> {
+async fn a_partitioned_broker_is_fenced_and_recovers() -> Result<()> {
     cut_off(|fleet| [to_control(fleet), to_broker(fleet)].concat()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_is_not_heard_is_fenced_and_comes_back() -> Result<()> {
+async fn a_broker_that_cannot_send_is_fenced_and_recovers() -> Result<()> {
     cut_off(to_control).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_does_not_hear_is_fenced_and_comes_back() -> Result<()> {
+async fn a_broker_that_cannot_receive_is_fenced_and_recovers() -> Result<()> {
     cut_off(to_broker).await
 }
 
-/// Lets replica `n` alone serve the lost broker, and gives the ways between the two together and all others.
+/// Forces the broker to watch replica `n`, and returns the directions between that pair and all other hosts.
 async fn pair(fleet: &Fleet, n: usize) -> Result<Vec<Way>> {
     let (broker, replica) = (Host::Broker(LOST), Host::Replica(n));
     let others: Vec<_> = (0..fleet.replicas()).filter(|other| *other != n).map(Host::Replica).collect();
@@ -177,7 +182,7 @@ async fn pair(fleet: &Fleet, n: usize) -> Result<Vec<Way>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_is_cut_off_with_its_broker_does_not_prolong_the_lease() -> Result<()> {
+async fn a_follower_partitioned_with_its_broker_does_not_extend_the_lease() -> Result<()> {
     let scene = Scene::start(Plan::default()).await?;
     let leader = scene.fleet.leader().await?;
     let follower = (leader + 1) % scene.fleet.replicas();
@@ -188,7 +193,7 @@ async fn a_follower_that_is_cut_off_with_its_broker_does_not_prolong_the_lease()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_with_its_broker_does_not_prolong_the_lease() -> Result<()> {
+async fn a_leader_partitioned_with_its_broker_does_not_extend_the_lease() -> Result<()> {
     let scene = Scene::start(Plan::default()).await?;
     let fleet = &scene.fleet;
     let leader = fleet.leader().await?;
@@ -203,10 +208,10 @@ async fn a_leader_that_is_cut_off_with_its_broker_does_not_prolong_the_lease() -
     eprintln!("unready {:?}, closed {:?} after the cut", unready - cut, ended - cut);
     ensure!(unready - cut <= LEASE + SLACK && ended - cut <= LEASE + GRACE + SLACK);
     scene.is_lapsed().await?;
-    // The others have a leader of their own, which cannot know when the broker last asked for its lease, nor by which
-    // settings: it waits at least as long as the broker serves.
+    // The majority elects a new leader, which cannot know when the broker last renewed its lease, or with
+    // which settings. It therefore waits at least as long as the broker may serve.
     let other = (leader + 1) % fleet.replicas();
-    let revision = until("the others commit", BACK_WITHIN, || async {
+    let revision = until("the majority commits", BACK_WITHIN, || async {
         let answer = fleet.transition(other, Transition::Suspend, scene.denied.selector(), false).await;
         Ok(answer.ok().map(|answer| answer.revision))
     })
@@ -222,7 +227,7 @@ async fn a_leader_that_is_cut_off_with_its_broker_does_not_prolong_the_lease() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_no_grace_ends_the_fence_names_who_has_not_confirmed() -> Result<()> {
+async fn with_unlimited_grace_the_fence_lists_unconfirmed_brokers() -> Result<()> {
     let settings = vec![("lease", "1s"), ("stale_grace", "never")];
     let scene = Scene::start(Plan { settings, ..Plan::default() }).await?;
     let fleet = &scene.fleet;
@@ -239,9 +244,9 @@ async fn where_no_grace_ends_the_fence_names_who_has_not_confirmed() -> Result<(
         ensure!(words.any(|words| words.contains(&&*name) && words.contains(&state)), "{name}: {done:?}");
     }
     ensure!(done.err.contains("1 of 2 broker nodes have not confirmed it"), "{done:?}");
-    eprintln!("revoqctl ended after {took:?}, the lease is over after {most:?}");
-    ensure!(took <= most + SLACK + SLACK, "{took:?} of {most:?}");
-    // That is what was asked for: whoever has a session there keeps it.
+    eprintln!("revoqctl exited after {took:?}, the lease expires after {most:?}");
+    ensure!(took <= most + SLACK + SLACK, "took {took:?}, the bound is {most:?}");
+    // With `stale_grace = never`, existing sessions on the partitioned broker continue.
     ensure!(!session.is_finished());
     patient.ping().await?;
     fleet.hosts().heal().await?;

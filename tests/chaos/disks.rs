@@ -1,4 +1,4 @@
-//! Disks: one that is wiped, one that is full, and a write-ahead log that is torn.
+//! Disk faults: a wiped disk, a full disk and a torn write-ahead log.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::support::rounds;
 
 const RECOVERS_WITHIN: Duration = Duration::from_secs(90);
-/// Exit codes of a replica, as the configuration reference lists them.
+/// Exit codes of a replica, as listed in the configuration reference.
 const DISK: i32 = 3;
 const REPLACE: i32 = 4;
-/// So that logs are compacted within a test.
+/// Makes replicas compact their logs within the duration of a test.
 const COMPACTED_OFTEN: (&str, &str) = ("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "100");
 
-/// A stream of changes at a steady pace through one replica.
+/// A stream of changes at a steady rate through one replica.
 struct Load {
     work: JoinHandle<Result<()>>,
     acknowledged: Arc<AtomicUsize>,
     started: Instant,
 }
 
-/// Changes that are under way at a time.
+/// The maximum number of changes in flight.
 const UNDER_WAY_MAX: usize = 64;
 
 impl Load {
-    /// Suspends and reactivates devices in turn, `a_second` times a second.
+    /// Alternately suspends and reactivates devices, at `per_second` changes per second.
     async fn start(fleet: &Fleet, through: usize, a_second: u32) -> Result<Load> {
         let mut devices = Vec::new();
         for n in 0..UNDER_WAY_MAX {
@@ -51,7 +51,7 @@ impl Load {
             for n in 0_usize.. {
                 ticks.tick().await;
                 if under_way.len() >= UNDER_WAY_MAX {
-                    under_way.join_next().await.context("some are under way")???;
+                    under_way.join_next().await.context("no change is in flight")???;
                 }
                 let device = devices[n % devices.len()].selector();
                 let is_even = (n / devices.len()) % 2 == 0;
@@ -72,17 +72,17 @@ impl Load {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// Waits until so many more are acknowledged.
+    /// Waits until `more` additional changes are acknowledged.
     async fn goes_on(&self, more: usize) -> Result<()> {
         let wanted = self.acknowledged() + more;
-        until("changes go on", RECOVERS_WITHIN, || async {
+        until("more changes are acknowledged", RECOVERS_WITHIN, || async {
             ensure!(!self.work.is_finished(), "a change failed");
             Ok((self.acknowledged() >= wanted).then_some(()))
         })
         .await
     }
 
-    /// Ends it; the changes a second that were acknowledged. None may have failed.
+    /// Stops the load and returns the acknowledged changes per second. Fails if any change failed.
     async fn stop(self) -> Result<f64> {
         let rate = self.acknowledged() as f64 / self.started.elapsed().as_secs_f64();
         if self.work.is_finished() {
@@ -95,7 +95,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_replica_joins_again_by_a_snapshot_while_changes_go_on() -> Result<()> {
+async fn a_wiped_replica_rejoins_from_a_snapshot_under_load() -> Result<()> {
     let plan = Plan { replica_environment: vec![COMPACTED_OFTEN], brokers: 1, ..Plan::default() };
     let fleet = Fleet::start(plan).await?;
     let leader = fleet.leader().await?;
@@ -108,20 +108,20 @@ async fn a_wiped_replica_joins_again_by_a_snapshot_while_changes_go_on() -> Resu
         let (started, log) = (Instant::now(), fleet.replica_process(wiped).log_length());
         fleet.start_replica(wiped).await?;
         fleet.wait_ready().await?;
-        eprintln!("it votes {:?} after its start", started.elapsed());
+        eprintln!("the replica became a voter {:?} after its start", started.elapsed());
         load.goes_on(100).await?;
         let log = fleet.replica_process(wiped).log_since(log);
-        ensure!(log.contains("the state is that of a snapshot now"), "it took no snapshot:\n{log}");
+        ensure!(log.contains("the state is that of a snapshot now"), "no snapshot installed:\n{log}");
     }
     let rate = load.stop().await?;
     let (revision, digest) = fleet.agreed(RECOVERS_WITHIN).await?;
-    eprintln!("{rate:.1} changes a second; all agree at revision {revision}: {:x?}", &digest[..4]);
-    // That is the pace; a machine that has other work to do may not keep it.
-    ensure!(rate >= 50.0, "only {rate:.1} changes a second");
+    eprintln!("{rate:.1} changes per second; all agree at revision {revision}: {:x?}", &digest[..4]);
+    // Require only half the target rate, because a busy machine may not sustain it.
+    ensure!(rate >= 50.0, "only {rate:.1} changes per second");
     Ok(())
 }
 
-/// The end of a process that gave up: its exit code, and what it said last.
+/// Waits for replica `n` to exit, and checks its exit code and last log line.
 async fn gave_up(fleet: &Fleet, n: usize, code: i32, says: &[&str]) -> Result<()> {
     let process = fleet.replica_process(n);
     let status = process.ended(RECOVERS_WITHIN).await?;
@@ -129,7 +129,7 @@ async fn gave_up(fleet: &Fleet, n: usize, code: i32, says: &[&str]) -> Result<()
     let last = log.lines().last().unwrap_or_default();
     ensure!(status.code() == Some(code), "exit code {code} expected, not {}: {last}", how(status));
     for text in says {
-        ensure!(last.contains(text), "{text:?} is not in its last words: {last}");
+        ensure!(last.contains(text), "{text:?} is not in the last log line: {last}");
     }
     eprintln!("{last}");
     Ok(())
@@ -162,11 +162,11 @@ async fn a_full_disk_stops_the_replica_and_not_the_cluster() -> Result<()> {
     load.goes_on(50).await?;
     let rate = load.stop().await?;
     let (revision, _) = fleet.agreed(RECOVERS_WITHIN).await?;
-    eprintln!("{rate:.1} changes a second; all agree at revision {revision}");
+    eprintln!("{rate:.1} changes per second; all agree at revision {revision}");
     Ok(())
 }
 
-/// Room for the log's files as RocksDB lays them out beforehand.
+/// Enough for the log files that RocksDB preallocates.
 const DISK_BYTES: u64 = 192 * 1024 * 1024;
 
 /// The newest file of the write-ahead log.
@@ -178,15 +178,14 @@ fn newest_log(data: &Path) -> Result<PathBuf> {
             logs.push(path);
         }
     }
-    logs.into_iter().max().context("there is a write-ahead log")
+    logs.into_iter().max().context("no write-ahead log found")
 }
 
-/// Cuts the end of a file off.
 fn tear(path: &Path, length: u64) -> Result<()> {
     Ok(std::fs::File::options().write(true).open(path)?.set_len(length)?)
 }
 
-/// Suspends new devices and gives them, all acknowledged.
+/// Issues and suspends `count` devices, and returns them. Every suspension is acknowledged.
 async fn suspend(fleet: &Fleet, through: usize, count: usize, name: &str) -> Result<Vec<Device>> {
     let mut devices = Vec::new();
     for n in 0..count {
@@ -197,10 +196,10 @@ async fn suspend(fleet: &Fleet, through: usize, count: usize, name: &str) -> Res
     Ok(devices)
 }
 
-/// Every one of these is suspended, as replica `n` says.
+/// Checks that replica `n` considers all `devices` suspended.
 async fn are_suspended(fleet: &Fleet, n: usize, devices: &[Device]) -> Result<()> {
     for device in devices {
-        // What is suspended cannot become suspended, and the refusal says so.
+        // A dry run that suspends a suspended certificate is rejected, and the error names the state.
         let again = fleet.transition(n, Transition::Suspend, device.selector(), true).await;
         let said = again.as_ref().err().map(tonic::Status::message);
         ensure!(
@@ -212,10 +211,11 @@ async fn are_suspended(fleet: &Fleet, n: usize, devices: &[Device]) -> Result<()
     Ok(())
 }
 
-/// Starts a replica whose log was torn. It serves and still has everything, or refuses and says what to do.
+/// Starts a replica whose log was torn, and returns whether it serves. If it exits instead, its error must
+/// tell the operator what to do.
 async fn start_torn(fleet: &Fleet, n: usize) -> Result<bool> {
     fleet.start_replica(n).await?;
-    let serves = until("the replica serves or ends", RECOVERS_WITHIN, || async {
+    let serves = until("the replica is ready or exits", RECOVERS_WITHIN, || async {
         if !fleet.replica_process(n).is_running().await? {
             return Ok(Some(false));
         }
@@ -238,7 +238,7 @@ async fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_torn_write_ahead_log_loses_nothing_that_was_acknowledged() -> Result<()> {
+async fn a_torn_write_ahead_log_loses_no_acknowledged_change() -> Result<()> {
     let fleet = Fleet::start(Plan { replicas: 1, brokers: 0, ..Plan::default() }).await?;
     let (state, kept) = (fleet.data(0).join("state"), fleet.folder().join("kept"));
     let mut acknowledged = suspend(&fleet, 0, 20, "first").await?;
@@ -249,37 +249,37 @@ async fn a_torn_write_ahead_log_loses_nothing_that_was_acknowledged() -> Result<
         copy(&state, &kept).await?;
         let log = newest_log(fleet.data(0))?;
         let length = std::fs::metadata(&log)?.len();
-        // From everything to the last byte alone.
+        // Truncation ranges from the whole file to only the last byte.
         let left = (length * cut as u64 / cuts as u64).min(length - 1);
         tear(&log, left)?;
         let serves = start_torn(&fleet, 0).await?;
-        eprintln!("{left} of {length} bytes left: {}", if serves { "it serves" } else { "it refuses" });
+        eprintln!("{left} of {length} bytes left: {}", if serves { "started" } else { "exited" });
         if !serves {
             refused += 1;
             copy(&kept, &state).await?;
-            ensure!(start_torn(&fleet, 0).await?, "it refuses what is whole");
+            ensure!(start_torn(&fleet, 0).await?, "the replica rejects the intact log");
         }
         are_suspended(&fleet, 0, &acknowledged).await?;
         acknowledged.extend(suspend(&fleet, 0, 3, &format!("after-{cut}")).await?);
     }
-    ensure!(refused > 0, "no cut tore off anything that was acknowledged");
+    ensure!(refused > 0, "no truncation removed an acknowledged change");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_with_a_torn_log_is_replaced_as_it_says() -> Result<()> {
+async fn a_replica_with_a_torn_log_is_replaced_as_its_error_instructs() -> Result<()> {
     let fleet = Fleet::start(Plan { brokers: 0, ..Plan::default() }).await?;
     for round in 0..rounds(1, 6) {
         let leader = fleet.leader().await?;
-        // The leader itself in the end.
+        // Every third round tears the leader's log.
         let torn = if round % 3 == 2 { leader } else { (leader + 1 + round) % 3 };
         let acknowledged = suspend(&fleet, leader, 20, &format!("round-{round}")).await?;
-        // Else it could lack what it has not acknowledged either.
+        // Otherwise the replica might lose only entries that it has not acknowledged.
         fleet.agreed(RECOVERS_WITHIN).await?;
         fleet.replica_process(torn).kill().await?;
         let log = newest_log(fleet.data(torn))?;
         tear(&log, std::fs::metadata(&log)?.len() / 2)?;
-        ensure!(!start_torn(&fleet, torn).await?, "it started with half of its log");
+        ensure!(!start_torn(&fleet, torn).await?, "the replica started with half of its log");
         fleet.wipe_replica(torn).await?;
         fleet.start_replica(torn).await?;
         fleet.wait_ready().await?;

@@ -72,7 +72,8 @@ fn size(path: &Path) -> u64 {
     }
 }
 
-/// Waits until the message log takes at most `bytes_max` on every running replica, and checks their peak memory.
+/// Waits until the message log uses at most `bytes_max` on every running replica, and checks each replica's
+/// peak memory.
 async fn within_limits(fleet: &Fleet, bytes_max: u64) -> Result<()> {
     for n in fleet.running_replicas().await? {
         let used = || size(&fleet.data(n).join("messages"));
@@ -190,7 +191,7 @@ async fn snapshots_are_exchanged_with_the_previous_release() -> Result<()> {
 
     fleet.replica_process(1).kill().await?;
     write(1).await?;
-    // Of the two that then run, only the new replica has the log to become the leader.
+    // Of the two replicas that run next, only the new one has a log recent enough to become the leader.
     fleet.replica_process(0).kill().await?;
     fleet.start_replica(1).await?;
     fleet.agreed(SETTLES_WITHIN).await?;

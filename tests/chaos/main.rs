@@ -1,31 +1,29 @@
-//! Real processes on hosts of their own that are killed, stopped, cut off, and run out of disk.
+//! Chaos tests: real processes on separate hosts are killed, paused, partitioned and run out of disk space.
 //!
-//! What fails, what must happen then, and the test that shows it:
-//!
-//! | what fails | what happens | test |
+//! | Fault | Expected behavior | Tests |
 //! |---|---|---|
-//! | a broker node is killed | its sessions end, other nodes are not disturbed, the fence counts it out in time | `quorum::a_broker_that_is_killed_…` |
-//! | … and restarts | no fence waits for it, unless the evidence is only a name or a copy | `successor::…` |
-//! | a broker node is stopped and runs on | nothing passes for whoever was denied meanwhile | `stopped::…` |
-//! | the leader is killed | no acknowledged change is lost, a call that was cut off is unknown, watches resume, elections end in time | `crash::what_is_acknowledged_…` |
-//! | a broker is cut off, both ways or one way | it stops by itself, the fence completes without it, it resumes by revision | `cut_off::a_broker_that_…` |
-//! | … together with a replica, be it the leader | the lease is not prolonged | `cut_off::a_follower_…`, `cut_off::a_leader_…` |
-//! | … where no grace ends | the fence names it as unconfirmed | `cut_off::where_no_grace_ends_…` |
-//! | control-plane quorum | no changes; brokers serve inside their lease, then by the stale policy | `quorum::without_a_quorum_…` |
-//! | packets between a broker and the replicas | each fence keeps its bound | `quorum::a_fence_over_a_network_…` |
-//! | the link between two broker nodes is cut | messages go on where it broke off | `mesh::a_link_that_was_cut_…` |
-//! | … for long | it is listed as down, and the log says so once | `mesh::a_link_that_is_down_…` |
-//! | a broker node dies or stands still | others go on, and it is linked again when it is back | `mesh::a_node_…` |
-//! | a broker node that was removed, or fenced, does not know it | no other hears what its clients send from then on | `mesh::a_node_whose_removal_…`, `mesh::what_a_denied_…` |
-//! | all of this, while random clients talk | nothing is lost, doubled or out of order but what the fault excuses | `oracle::…` |
-//! | all of this and the control plane, at random, with sessions in the log of messages | no acknowledged message is lost, QoS 2 comes exactly once | `messages::…` |
-//! | disk full on a replica | the replica stops and says why, the cluster goes on, it catches up | `disks::a_full_disk_…` |
-//! | write-ahead log torn on a replica | it loses nothing acknowledged, or refuses and is replaced as it says | `disks::a_torn_…`, `disks::a_replica_with_a_torn_log_…` |
-//! | the data of a replica is gone | it joins anew by a snapshot while changes go on | `disks::a_wiped_replica_…` |
-//! | a program is older than what its cluster uses | it is kept out, and nothing else changes | `released::…` |
-//! | replicas are replaced and everything is restarted, under load and with a backlog | every acknowledged message is delivered, memory and disk stay bounded, revocations are confirmed | `soak::…` |
-//! | nothing at all | those that have nothing to do sleep | `quiet::…` |
-//! | a wall clock is wrong | nothing is pruned or expires early, and revocations go through; monotonic clocks decide leases | `clocks::…`, unit tests of `revoq_lease::Freshness` |
+//! | A broker node is killed | Its sessions end, other nodes are unaffected, and fences complete within their bound | `quorum::a_killed_broker_…` |
+//! | A killed broker node restarts | No fence waits for the old process, unless the only evidence of its exit is a shared name or a copied proof | `successor::…` |
+//! | A broker node is paused and resumes | No traffic passes for devices that were denied during the pause | `stopped::…` |
+//! | The leader is killed | No acknowledged change is lost, interrupted calls have an unknown outcome, watches resume, and the election finishes in time | `crash::…` |
+//! | A broker is partitioned in one or both directions | It stops serving, the fence completes without it, and it later resumes from its last revision | `cut_off::a_partitioned_broker_…`, `cut_off::a_broker_that_…` |
+//! | A broker is partitioned together with a follower or the leader | Its lease is not extended | `cut_off::a_follower_…`, `cut_off::a_leader_…` |
+//! | A broker is partitioned and the grace period is unlimited | The fence lists it as unconfirmed | `cut_off::with_unlimited_grace_…` |
+//! | The control plane loses its quorum | Changes are rejected. Brokers serve until their lease expires, and then follow the stale policy | `quorum::without_a_quorum_…` |
+//! | Packets between a broker and the replicas are lost | Every fence completes within its bound | `quorum::a_fence_meets_its_bound_…` |
+//! | A mesh link is cut | Forwarding resumes without loss when the link heals | `mesh::a_cut_link_…` |
+//! | A mesh link stays down | It is listed as down and logged once | `mesh::a_link_that_is_down_…` |
+//! | A broker node is killed or paused | The other nodes keep forwarding, and relink when it returns | `mesh::a_killed_or_paused_node_…` |
+//! | A broker node is unaware that it was removed or fenced | No other node accepts its clients' later messages | `mesh::a_removed_node_…`, `mesh::a_fenced_node_…` |
+//! | Mesh links and broker nodes fail under randomized clients | No message is lost, duplicated or reordered unless the fault excuses it | `oracle::…` |
+//! | Broker nodes and replicas fail at random, with replicated sessions | No acknowledged message is lost, and QoS 2 is delivered exactly once | `messages::…` |
+//! | A replica's disk is full | The replica exits with an explanation, the cluster continues, and the replica later catches up | `disks::a_full_disk_…` |
+//! | A replica's write-ahead log is torn | The replica loses no acknowledged change, or refuses to start and explains how to replace it | `disks::a_torn_…`, `disks::a_replica_with_a_torn_log_…` |
+//! | A replica's data is lost | It rejoins from a snapshot while changes continue | `disks::a_wiped_replica_…` |
+//! | A binary lacks a feature that the cluster uses | It is rejected, and the cluster is unaffected | `released::…` |
+//! | Replicas are replaced and all processes restart, under load and with a backlog | Every acknowledged message is delivered, memory and disk stay bounded, and revocations are confirmed | `soak::…` |
+//! | None | Idle processes rarely wake up | `quiet::…` |
+//! | A wall clock is wrong | Nothing is pruned or expires early, and revocations succeed. Leases use monotonic clocks | `clocks::…`, unit tests of `revoq_lease::Freshness` |
 
 mod clocks;
 mod crash;

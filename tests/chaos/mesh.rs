@@ -1,5 +1,5 @@
-//! Links between broker nodes that fail: nothing is doubled or out of order, and nothing is lost that was acknowledged while the
-//! other node lived.
+//! Mesh link failures. No message may be duplicated or reordered, and none may be lost if it was acknowledged
+//! while the destination node was alive.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +12,19 @@ use tokio::task::JoinHandle;
 use crate::support::fence;
 
 const LINKED_WITHIN: Duration = Duration::from_secs(20);
-/// After a cut has healed, what waited has come.
+/// Time limit for queued messages to arrive after a link heals.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(2);
-/// So that a broker tells each attempt to link.
+/// Makes a broker log each attempt to establish a link.
 const TALKATIVE: (&str, &str) = ("REVOQ_BROKER_LOG", "revoq_broker=debug,info");
 
-/// Of a [`Babbler`], who may say this, ...
+/// The payload that a [`NonstopPublisher`] sends while it is still authorized.
 const EARLY: u32 = 1;
-/// ... and whom nobody must hear say this.
+/// The payload that it sends afterwards, which must never be delivered.
 const LATE: u32 = 2;
-/// What somebody else says in the end.
+/// The payload with which another client marks the end of the test.
 const END: u32 = 3;
 
-/// Publishes numbers, each when the one before was acknowledged, until it is told to stop; how many.
+/// Publishes consecutive numbers, one at a time, until `stop` fires. The task returns the count.
 fn count_up(mut publisher: Client, mut stop: tokio::sync::oneshot::Receiver<()>) -> JoinHandle<Result<u32>> {
     tokio::spawn(async move {
         let mut number = 0;
@@ -37,7 +37,7 @@ fn count_up(mut publisher: Client, mut stop: tokio::sync::oneshot::Receiver<()>)
     })
 }
 
-/// The next number that comes, acknowledged.
+/// Receives and acknowledges the next number.
 async fn next(subscriber: &mut Client) -> Result<u32> {
     Ok(std::str::from_utf8(&subscriber.next_message().await?.payload)?.parse()?)
 }
@@ -52,13 +52,13 @@ async fn scene(plan: Plan) -> Result<(Fleet, Device)> {
 fn can_be_cut(fleet: &Fleet) -> bool {
     let is_so = fleet.hosts().kind() == "network namespaces";
     if !is_so {
-        eprintln!("skipped: links between nodes can only be cut between hosts of their own");
+        eprintln!("skipped: cutting mesh links requires network namespaces");
     }
     is_so
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_that_was_cut_goes_on_where_it_broke_off() -> Result<()> {
+async fn a_cut_link_resumes_without_loss() -> Result<()> {
     let (fleet, device) = scene(Plan::default()).await?;
     if !can_be_cut(&fleet) {
         return Ok(());
@@ -70,31 +70,31 @@ async fn a_link_that_was_cut_goes_on_where_it_broke_off() -> Result<()> {
     let mut expected = 0;
     for cut in [Duration::from_millis(300), Duration::from_secs(3)] {
         while expected % 100 != 99 {
-            ensure!(next(&mut subscriber).await? == expected, "{expected} is due");
+            ensure!(next(&mut subscriber).await? == expected, "expected message {expected}");
             expected += 1;
         }
         fleet.hosts().cut(Host::Broker(0), Host::Broker(1)).await?;
         tokio::time::sleep(cut).await;
         fleet.hosts().heal().await?;
         let healed = Instant::now();
-        ensure!(next(&mut subscriber).await? == expected, "{expected} is due after the cut");
-        eprintln!("cut for {cut:?}; the next message {:?} after it was healed", healed.elapsed());
+        ensure!(next(&mut subscriber).await? == expected, "expected message {expected} after the cut");
+        eprintln!("cut for {cut:?}; the next message arrived {:?} after healing", healed.elapsed());
         ensure!(healed.elapsed() < RECOVERS_WITHIN, "{:?}", healed.elapsed());
         expected += 1;
     }
     let _ = stop.send(());
     let sent = counting.await??;
     while expected < sent {
-        ensure!(next(&mut subscriber).await? == expected, "{expected} is due");
+        ensure!(next(&mut subscriber).await? == expected, "expected message {expected}");
         expected += 1;
     }
     let lost = fleet.metric(0, "revoq_broker_mesh_lost_messages_total", "").await?;
-    ensure!(lost == 0.0, "{lost} were lost");
+    ensure!(lost == 0.0, "{lost} messages were lost");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_dies_or_stands_still_holds_up_nobody_and_comes_back() -> Result<()> {
+async fn a_killed_or_paused_node_blocks_no_other_and_relinks() -> Result<()> {
     let (fleet, device) = scene(Plan { brokers: 3, ..Plan::default() }).await?;
     let mut steady = fleet.connect(2, &device, "steady").await?;
     steady.subscribe("count/#").await?;
@@ -106,14 +106,14 @@ async fn a_node_that_dies_or_stands_still_holds_up_nobody_and_comes_back() -> Re
         let begin = Instant::now();
         for _ in 0..200 {
             publisher.publish_acknowledged("count/up", &number.to_string()).await?;
-            ensure!(next(steady).await? == number, "{number} is due");
+            ensure!(next(steady).await? == number, "expected message {number}");
             number += 1;
         }
         eprintln!("200 messages in {:?}", begin.elapsed());
         Ok(())
     };
     go_on(&mut publisher, &mut steady).await?;
-    // For longer than its lease and its grace.
+    // Pause for longer than the lease and grace period.
     fleet.broker_process(1).pause().await?;
     tokio::time::sleep(Duration::from_secs(3)).await;
     go_on(&mut publisher, &mut steady).await?;
@@ -129,11 +129,11 @@ async fn a_node_that_dies_or_stands_still_holds_up_nobody_and_comes_back() -> Re
     let mut back = fleet.connect(1, &device, "back").await?;
     back.subscribe("count/#").await?;
     publisher.send(&mqtt::message("count/up", "7", None)?).await?;
-    ensure!(next(&mut back).await.context("it came back without its links")? == 7, "7 is due");
+    ensure!(next(&mut back).await.context("the restarted node received nothing")? == 7, "expected message 7");
     Ok(())
 }
 
-/// What both brokers have logged since then.
+/// Returns the logs of both brokers after the given offsets.
 fn logs(fleet: &Fleet, since: [usize; 2]) -> String {
     (0..2).map(|n| fleet.broker_process(n).log_since(since[n])).collect()
 }
@@ -167,15 +167,15 @@ async fn a_link_that_is_down_is_listed_and_logged_once() -> Result<()> {
     until("the link is up again", LINKED_WITHIN, || lists(false)).await?;
     let said = logs(&fleet, since);
     for once in ["no link to another broker node", "linked again"] {
-        ensure!(said.matches(once).count() == 1, "{once:?} is due once:\n{said}");
+        ensure!(said.matches(once).count() == 1, "{once:?} must be logged once:\n{said}");
     }
     Ok(())
 }
 
-/// A client that publishes a number every millisecond, also when it was told to go.
+/// A client that publishes a number every millisecond, even after it is disconnected.
 struct Babbler {
     number: watch::Sender<u32>,
-    /// How often it sent [`LATE`].
+    /// Returns how many times [`LATE`] was sent.
     talking: JoinHandle<Result<usize>>,
 }
 
@@ -195,34 +195,34 @@ impl Babbler {
         Babbler { number, talking }
     }
 
-    /// From now on it sends what must not arrive.
+    /// Switches to the payload that must not be delivered.
     fn is_late(&self) {
         self.number.send_replace(LATE);
     }
 
-    /// Ends it; it must have sent something that must not arrive.
+    /// Stops publishing. Fails if [`LATE`] was never sent.
     async fn stop(self) -> Result<()> {
         drop(self.number);
         let late = self.talking.await??;
-        ensure!(late > 0, "it was told to go before it could say what must not arrive");
+        ensure!(late > 0, "the publisher was disconnected before it could send a late message");
         Ok(())
     }
 }
 
-/// Everything until the end is early.
+/// Checks that every message before [`END`] is [`EARLY`].
 async fn hears_nothing_late(subscriber: &mut Client) -> Result<()> {
     loop {
         match next(subscriber).await? {
             EARLY => {}
             END => return Ok(()),
-            other => anyhow::bail!("{other} came, which was sent too late"),
+            other => anyhow::bail!("received the late message {other}"),
         }
     }
 }
 
-/// It is cut off from the control plane, and serves its clients meanwhile.
+/// The removed node is partitioned from the control plane, and keeps serving its clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_removal_is_confirmed_is_heard_no_more() -> Result<()> {
+async fn a_removed_node_forwards_nothing_once_the_removal_is_confirmed() -> Result<()> {
     let settings = vec![("lease", "30s"), ("stale_grace", "1s")];
     let (fleet, device) =
         scene(Plan { settings, broker_environment: vec![TALKATIVE], ..Plan::default() }).await?;
@@ -233,25 +233,25 @@ async fn a_node_whose_removal_is_confirmed_is_heard_no_more() -> Result<()> {
         let (name, status) = (Host::Broker(n).to_string(), fleet.status(0).await?);
         status.nodes.into_iter().find(|node| node.name == name).context(name)
     };
-    // The one that connects is removed: it tries again.
+    // Remove the node that initiates the link, so that it tries to reconnect.
     let goes = usize::from(row(1).await?.node > row(0).await?.node);
     let stays = 1 - goes;
     let mut subscriber = fleet.connect(stays, &device, "subscriber").await?;
     subscriber.subscribe("count/#").await?;
     let babbler = Babbler::start(fleet.connect(goes, &device, "babbler").await?);
-    ensure!(next(&mut subscriber).await? == EARLY, "it is heard");
+    ensure!(next(&mut subscriber).await? == EARLY, "expected an early message");
 
     let log = fleet.broker_process(goes).log_length();
     fleet.hosts().cut(Host::Broker(goes), Host::Replica(0)).await?;
     let removed = ["cluster", "remove", &row(goes).await?.node.to_string(), "--output", "json"];
     let removed: serde_json::Value = serde_json::from_str(&fleet.revoqctl_ok(&removed).await?)?;
-    let revision = removed["revision"].as_u64().context("a revision")?;
-    until("the other node confirms it", LINKED_WITHIN, || async {
+    let revision = removed["revision"].as_u64().context("the output has no revision")?;
+    until("the other node confirms the removal", LINKED_WITHIN, || async {
         Ok((row(stays).await?.revision >= revision).then_some(()))
     })
     .await?;
     babbler.is_late();
-    until("it has tried to link again", LINKED_WITHIN, || async {
+    until("the removed node has tried to relink", LINKED_WITHIN, || async {
         Ok(fleet.broker_process(goes).log_since(log).contains("still no link").then_some(()))
     })
     .await?;
@@ -260,9 +260,10 @@ async fn a_node_whose_removal_is_confirmed_is_heard_no_more() -> Result<()> {
     hears_nothing_late(&mut subscriber).await
 }
 
-/// A node that is stopped, or cut off from the control plane, for longer than its lease: the fence goes on without it.
+/// The node is paused, or partitioned from the control plane, for longer than its lease, so the fence
+/// completes without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_denied_device_sends_to_a_node_that_was_fenced_reaches_no_other() -> Result<()> {
+async fn a_fenced_node_forwards_nothing_from_a_denied_device() -> Result<()> {
     let settings = vec![("lease", "1s"), ("stale_grace", "1s"), ("cut_deadline", "10s")];
     let (fleet, device) = scene(Plan { settings, ..Plan::default() }).await?;
     let denied = fleet.issue("denied").await?;
@@ -270,7 +271,7 @@ async fn what_a_denied_device_sends_to_a_node_that_was_fenced_reaches_no_other()
     subscriber.subscribe("count/#").await?;
     for is_stopped in [true, false] {
         let babbler = Babbler::start(fleet.connect(1, &denied, "denied").await?);
-        ensure!(next(&mut subscriber).await? == EARLY, "it is heard");
+        ensure!(next(&mut subscriber).await? == EARLY, "expected an early message");
         if is_stopped {
             fleet.broker_process(1).pause().await?;
         } else {

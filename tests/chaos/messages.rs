@@ -1,8 +1,10 @@
-//! Messages outlive broker nodes: random clients with kept sessions come to any of three nodes, while these, the replicas, a disk and
-//! the network between them fail at random. Together the nodes must be as good as one that never fails.
+//! Messages survive broker node failures.
 //!
-//! Ten minutes where `REVOQ_LONG` is set. `REVOQ_ORACLE_SEED` draws the same faults and clients again; it does not decide how the
-//! threads of many processes run.
+//! Randomized clients with persistent sessions connect to any of three nodes, while nodes, replicas, a disk
+//! and the network fail at random. The cluster must behave like a single node that never fails.
+//!
+//! With `REVOQ_LONG`, the test runs for ten minutes. `REVOQ_ORACLE_SEED` reproduces the faults and clients,
+//! but not thread scheduling.
 
 use std::time::{Duration, Instant};
 
@@ -18,18 +20,19 @@ use tokio_util::sync::CancellationToken;
 use crate::nemesis::{self, BROKER_NODES_OF_MESSAGES, CONTROL_PLANE, Nemesis, Tempo};
 use crate::support::long;
 
-/// Of the short round, so that what it finds can be looked for again. Brokers are killed in it, all of them once.
+/// The fixed seed of the short run, which makes failures reproducible. It kills brokers, including all at
+/// once.
 const SEED: u64 = 5;
-/// For how long faults begin.
+/// How long new faults are injected.
 const SHORT: Duration = Duration::from_secs(5);
 const LONG: Duration = Duration::from_secs(40);
-/// Long enough for a busy machine to renew it in time.
+/// Long enough for a busy machine to renew the lease in time.
 const LEASE: &str = "3s";
-/// After the last fault every node lets clients in within this, on the busiest machine.
+/// Time limit for every node to accept clients after the last fault, even under heavy load.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_was_acknowledged_is_lost_whatever_dies() -> Result<()> {
+async fn no_acknowledged_message_is_lost_under_random_faults() -> Result<()> {
     let settings = vec![("lease", LEASE), ("client_certificate", "optional"), ("sessions", "replicated")];
     let fleet = Fleet::start(Plan {
         brokers: 3,
@@ -58,11 +61,11 @@ async fn play(fleet: &Fleet, device: &Device, seed: u64) -> Result<()> {
     let ((), done) = tokio::try_join!(oracle.play(Length::Until(over.clone())), storm)?;
     let calm = Instant::now();
     println!("faults: {done}; {}", oracle.finish().await?);
-    println!("everything had come {:?} after the last one", calm.elapsed());
+    println!("all messages arrived {:?} after the last fault", calm.elapsed());
     Ok(())
 }
 
-/// Lets things fail; returns when everything serves again.
+/// Injects random faults, and returns once the cluster has recovered.
 async fn storm(fleet: &Fleet, device: &Device, faults: &Faults, seed: u64) -> Result<nemesis::Faults> {
     let (tempo, time) = if long() { (Tempo::Steady, LONG) } else { (Tempo::Fast, SHORT) };
     let end = Instant::now() + time;
@@ -81,10 +84,10 @@ async fn storm(fleet: &Fleet, device: &Device, faults: &Faults, seed: u64) -> Re
 
 async fn lets_clients_in(fleet: &Fleet, device: &Device) -> Result<()> {
     fleet.wait_ready().await?;
-    ensure!(fleet.running_replicas().await?.len() == fleet.replicas(), "a replica has ended by itself");
+    ensure!(fleet.running_replicas().await?.len() == fleet.replicas(), "a replica exited unexpectedly");
     for n in 0..fleet.brokers() {
-        ensure!(fleet.broker_process(n).is_running().await?, "broker {n} has ended by itself");
-        until("clients are let in", RECOVERS_WITHIN, || async {
+        ensure!(fleet.broker_process(n).is_running().await?, "broker {n} exited unexpectedly");
+        until("clients are accepted", RECOVERS_WITHIN, || async {
             Ok(fleet.try_connect(n, device, "first").await?.ok())
         })
         .await?;

@@ -1,7 +1,8 @@
-//! What goes wrong, drawn from the seed: what, whom, for how long, and how long it is calm in between.
+//! Random fault injection. The seed determines each fault's kind, target and duration, and the intervals
+//! between faults.
 //!
-//! Only a minority of the replicas is ever out of reach for long, so that the control plane makes progress. Once in a
-//! while all of them are killed at once, and started again at once.
+//! Only a minority of the replicas is ever unreachable for long, so that the control plane makes progress.
+//! Occasionally all replicas are killed together and restarted immediately.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,19 +17,18 @@ use tokio::time::timeout;
 
 use crate::support::{GRACE, LEASE};
 
-/// Between two faults, milliseconds. Every fourth time it is calm for longer.
+/// The interval between two faults, in milliseconds. On average, one interval in four is long.
 const CALM: std::ops::Range<u64> = 300..2_000;
 const CALM_LONG: std::ops::Range<u64> = 3_000..6_000;
-/// A process ends in order within this.
+/// Time limit for a graceful shutdown.
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
-/// Who leads is asked for no longer than this; then anybody is as good.
+/// Time limit for finding the leader. After that, a random replica is the target.
 const LEADER_KNOWN_WITHIN: Duration = Duration::from_millis(300);
-/// A replica whose disk is full notices it within this: it writes with every renewal of a lease.
+/// Time limit for a replica to notice a full disk. It writes on every lease renewal.
 const FILLS_WITHIN: Duration = Duration::from_secs(30);
-/// Exit code of a replica whose disk fails it.
+/// The exit code of a replica after a disk failure.
 const DISK: i32 = 3;
 
-/// One kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
     KillReplica,
@@ -57,28 +57,30 @@ impl fmt::Display for Fault {
             Fault::KillAllReplicas => "all replicas killed",
             Fault::KillBroker => "broker killed",
             Fault::KillAllBrokers => "all brokers killed",
-            Fault::EndReplica => "replica ended in order",
+            Fault::EndReplica => "replica terminated",
             Fault::FillDisk => "disk full",
-            Fault::StopReplica => "replica stopped",
-            Fault::StopBroker => "broker stopped",
-            Fault::StopBrokerLong => "broker stopped beyond its grace",
+            Fault::StopReplica => "replica paused",
+            Fault::StopBroker => "broker paused",
+            Fault::StopBrokerLong => "broker paused beyond its grace period",
             Fault::IsolateReplica => "replica isolated",
             Fault::IsolateBroker => "broker isolated",
             Fault::IsolateTogether => "broker isolated with a replica",
-            Fault::CutPair => "two hosts cut apart",
-            Fault::Deafen => "host hears nothing",
-            Fault::Mute => "host is not heard",
+            Fault::CutPair => "two hosts partitioned",
+            Fault::Deafen => "inbound traffic blocked",
+            Fault::Mute => "outbound traffic blocked",
             Fault::Lose => "packets lost",
-            Fault::LoseAnswers => "answers lost",
+            Fault::LoseAnswers => "responses lost",
         })
     }
 }
 
-/// What one nemesis does, and how often each is drawn. Two work side by side, so that a broker may stand still while
-/// the leader changes; they never touch the same process or the same network.
+/// The faults that one injector chooses from, with their relative weights.
+///
+/// Two injectors run concurrently, so that a broker can be paused during a leader change. They never act on
+/// the same process or network.
 pub(crate) type Repertoire = &'static [(Fault, u32)];
 
-/// Replicas, and the network between all hosts.
+/// Faults of replicas, and of the network between all hosts.
 pub(crate) const CONTROL_PLANE: Repertoire = &[
     (Fault::KillReplica, 10),
     (Fault::KillAllReplicas, 1),
@@ -95,15 +97,15 @@ pub(crate) const CONTROL_PLANE: Repertoire = &[
     (Fault::LoseAnswers, 4),
 ];
 
-/// The processes of the brokers.
+/// Faults of broker processes.
 pub(crate) const BROKER_NODES: Repertoire =
     &[(Fault::KillBroker, 2), (Fault::StopBroker, 2), (Fault::StopBrokerLong, 3)];
 
-/// The same for clusters whose sessions any broker node can go on with.
+/// Faults of broker processes, for clusters with replicated sessions.
 pub(crate) const BROKER_NODES_OF_MESSAGES: Repertoire =
     &[(Fault::KillBroker, 6), (Fault::KillAllBrokers, 1), (Fault::StopBroker, 2), (Fault::StopBrokerLong, 1)];
 
-/// How fast faults follow each other.
+/// The rate at which faults are injected.
 #[derive(Clone, Copy)]
 pub(crate) enum Tempo {
     Steady,
@@ -111,7 +113,7 @@ pub(crate) enum Tempo {
     Fast,
 }
 
-/// The one who does it.
+/// Injects random faults into a cluster, one at a time.
 pub(crate) struct Nemesis<'a> {
     fleet: &'a Fleet,
     start: Instant,
@@ -121,12 +123,12 @@ pub(crate) struct Nemesis<'a> {
     done: BTreeMap<Fault, u64>,
 }
 
-/// How many faults of each kind there were.
+/// The number of injected faults of each kind.
 #[derive(Default)]
 pub(crate) struct Faults(BTreeMap<Fault, u64>);
 
 impl Faults {
-    /// Those of another nemesis too.
+    /// Adds the counts of another injector.
     pub(crate) fn and(mut self, others: Faults) -> Faults {
         for (fault, times) in others.0 {
             *self.0.entry(fault).or_default() += times;
@@ -155,7 +157,7 @@ impl<'a> Nemesis<'a> {
         Nemesis { fleet, start: Instant::now(), tempo, repertoire, random, done: BTreeMap::new() }
     }
 
-    /// Goes on until then, and leaves everything whole.
+    /// Injects faults until `end`, and repairs each before the next.
     pub(crate) async fn run(mut self, end: Instant) -> Result<Faults> {
         while Instant::now() < end {
             self.calm().await;
@@ -176,7 +178,7 @@ impl<'a> Nemesis<'a> {
             }
             None => true,
         });
-        found.expect("less than all weights together").0
+        found.expect("the random number is below the total weight").0
     }
 
     async fn calm(&mut self) {
@@ -184,7 +186,7 @@ impl<'a> Nemesis<'a> {
         self.wait(calm).await;
     }
 
-    /// Between these milliseconds, at a steady tempo.
+    /// Sleeps for a random number of milliseconds in `range`, scaled by the fault rate.
     async fn wait(&mut self, range: std::ops::Range<u64>) {
         let time = Duration::from_millis(self.random.random_range(range));
         let time = match self.tempo {
@@ -194,7 +196,7 @@ impl<'a> Nemesis<'a> {
         tokio::time::sleep(time).await;
     }
 
-    /// A replica: half of the time one that leads.
+    /// Picks a replica. Half of the time it is the leader of one of the Raft groups.
     async fn replica(&mut self) -> usize {
         let any = self.random.random_range(0..self.fleet.replicas());
         let leader = match self.random.random_range(0..4) {
@@ -209,7 +211,7 @@ impl<'a> Nemesis<'a> {
         self.random.random_range(0..self.fleet.brokers())
     }
 
-    /// A host of ours.
+    /// Picks a replica's or a broker's host.
     async fn host(&mut self) -> Host {
         if self.random.random_bool(0.5) {
             Host::Replica(self.replica().await)
@@ -248,7 +250,7 @@ impl<'a> Nemesis<'a> {
     }
 
     async fn restart_all(&mut self, fault: Fault) -> Result<()> {
-        self.say(fault, "at once");
+        self.say(fault, "all");
         for n in 0..self.fleet.replicas() {
             self.fleet.replica_process(n).kill().await?;
         }
@@ -258,7 +260,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Fills the disk of the replica that has a small one. That replica ends, and starts again when there is room.
+    /// Fills the small disk, waits for its replica to exit, and restarts the replica after freeing the space.
     async fn fill_disk(&mut self, fault: Fault) -> Result<()> {
         let Some((n, disk)) = self.fleet.small_disk() else { return Ok(()) };
         self.say(fault, Host::Replica(n));
@@ -283,7 +285,7 @@ impl<'a> Nemesis<'a> {
     }
 
     async fn restart_all_brokers(&mut self, fault: Fault) -> Result<()> {
-        self.say(fault, "at once");
+        self.say(fault, "all");
         for n in 0..self.fleet.brokers() {
             self.fleet.broker_process(n).kill().await?;
         }
@@ -294,7 +296,7 @@ impl<'a> Nemesis<'a> {
         Ok(())
     }
 
-    /// Stops a process and lets it run on, before or after its lease and grace have run out.
+    /// Pauses a process, and resumes it before or after its lease and grace period have expired.
     async fn stop(&mut self, fault: Fault) -> Result<()> {
         let bound = u64::try_from((LEASE + GRACE).as_millis())?;
         let (host, process, time) = match fault {
@@ -314,7 +316,7 @@ impl<'a> Nemesis<'a> {
         process.resume().await
     }
 
-    /// Faults of the network, which end together.
+    /// Injects a network fault, and later clears all network faults.
     async fn disturb(&mut self, fault: Fault) -> Result<()> {
         let hosts = self.fleet.hosts();
         let host = self.host().await;
@@ -344,7 +346,7 @@ impl<'a> Nemesis<'a> {
             }
             Fault::Lose => {
                 let percent = self.random.random_range(3..40);
-                self.say(fault, format!("{percent} of 100 at {host}"));
+                self.say(fault, format!("{percent}% at {host}"));
                 hosts.loss(host, percent).await?;
             }
             _ => {
@@ -360,7 +362,7 @@ impl<'a> Nemesis<'a> {
         (0..self.fleet.replicas()).map(Host::Replica).chain((0..self.fleet.brokers()).map(Host::Broker))
     }
 
-    /// A broker has a replica, and neither has anybody else.
+    /// Partitions one broker and one replica from all other hosts.
     async fn isolate_together(&mut self, fault: Fault) -> Result<()> {
         let pair = [Host::Broker(self.broker()), Host::Replica(self.replica().await)];
         self.say(fault, format!("{} and {}", pair[0], pair[1]));

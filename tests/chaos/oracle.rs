@@ -1,5 +1,5 @@
-//! The oracle of random clients over three broker nodes. Meanwhile the link between two of them is cut, one stands still for longer
-//! than its lease, and one is killed and started again.
+//! Runs the delivery oracle on three broker nodes, while a mesh link is cut, a node is paused for longer than
+//! its lease, and a node is killed and restarted.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -20,16 +20,16 @@ use tokio_util::sync::CancellationToken;
 use crate::support::{GRACE, LEASE};
 
 const NODES: usize = 3;
-/// After a link has healed, what waited has come.
+/// Time limit for queued messages to arrive after a link heals.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(2);
-/// A node serves again, or counts as gone, within this on the busiest machine.
+/// Time limit for a node to serve again or be declared gone, even under heavy load.
 const TURNS_WITHIN: Duration = Duration::from_secs(30);
-/// Between two messages that try a link.
+/// The interval between messages that probe a link.
 const TRIES_EVERY: Duration = Duration::from_millis(20);
 const LOST: &str = "revoq_broker_mesh_lost_messages_total";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_lost_doubled_or_out_of_order_that_no_fault_excuses() -> Result<()> {
+async fn only_faults_excuse_loss_duplication_or_reordering() -> Result<()> {
     let settings =
         [Plan::default().settings, vec![("client_certificate", "optional"), ("sessions", "node")]].concat();
     let also = vec![ListenerKind::Tcp];
@@ -50,7 +50,7 @@ async fn play(fleet: &Fleet, device: &Device, seed: u64) -> Result<()> {
     };
     tokio::try_join!(oracle.play(Length::Until(over.clone())), faults)?;
     eprintln!("{}", oracle.finish().await?);
-    // Had a limit been reached, losses would be allowed.
+    // Reaching a limit would permit losses, so no limit may have been reached.
     for n in 0..NODES {
         let refused = fleet.metric(n, "revoq_broker_limit_refusals_total", "").await?;
         ensure!(refused == 0.0, "{} reached a limit", Host::Broker(n));
@@ -58,7 +58,7 @@ async fn play(fleet: &Fleet, device: &Device, seed: u64) -> Result<()> {
     Ok(())
 }
 
-/// Returns when whatever is subscribed to on one node comes from every other.
+/// Waits until messages are forwarded from every node to every other.
 async fn messages_cross(fleet: &Fleet, device: &Device) -> Result<()> {
     let ways =
         (0..NODES).flat_map(|from| (0..NODES).map(move |to| (from, to))).filter(|(from, to)| from != to);
@@ -67,7 +67,7 @@ async fn messages_cross(fleet: &Fleet, device: &Device) -> Result<()> {
 }
 
 async fn crosses(fleet: &Fleet, device: &Device, from: usize, to: usize) -> Result<()> {
-    // Of one level, or a client of the oracle could subscribe to it.
+    // The topic has a single level, so that no filter of the oracle's clients matches it.
     let topic = format!("from {from} to {to}");
     let mut subscriber = fleet.connect(to, device, &format!("{to} hears {from}")).await?;
     subscriber.subscribe_at(&topic, QoS::AtMostOnce).await?;
@@ -76,14 +76,14 @@ async fn crosses(fleet: &Fleet, device: &Device, from: usize, to: usize) -> Resu
     while begin.elapsed() < TURNS_WITHIN {
         publisher.publish_acknowledged(&topic, "").await?;
         if let Ok(packet) = timeout(TRIES_EVERY, subscriber.receive()).await {
-            ensure!(matches!(packet?, Packet::Publish(_)), "a message is due");
+            ensure!(matches!(packet?, Packet::Publish(_)), "PUBLISH expected");
             return Ok(());
         }
     }
-    anyhow::bail!("nothing comes from {} to {}", Host::Broker(from), Host::Broker(to))
+    anyhow::bail!("no message is forwarded from {} to {}", Host::Broker(from), Host::Broker(to))
 }
 
-/// Makes each kind of fault once, in an order and at nodes that the seed draws.
+/// Injects each kind of fault once. The seed determines the order and the nodes.
 struct Nemesis<'a> {
     fleet: &'a Fleet,
     device: &'a Device,
@@ -107,7 +107,7 @@ impl Nemesis<'_> {
             let node = self.random.random_range(0..NODES);
             match kind {
                 Kind::Cut if self.fleet.hosts().kind() != "network namespaces" => {
-                    eprintln!("no cut: links between nodes can only be cut between hosts of their own");
+                    eprintln!("skipped: cutting mesh links requires network namespaces");
                 }
                 Kind::Cut => self.cut(node, (node + 1) % NODES).await?,
                 Kind::Stop => self.stop(node).await?,
@@ -132,12 +132,12 @@ impl Nemesis<'_> {
         messages_cross(self.fleet, self.device).await?;
         self.faults.end();
         let took = healed.elapsed();
-        eprintln!("no link between nodes {a} and {b} for {cut:?}; healed, messages came after {took:?}");
-        ensure!(took < RECOVERS_WITHIN, "messages came only {took:?} after the link was healed");
+        eprintln!("link {a}-{b} was cut for {cut:?}; messages arrived {took:?} after healing");
+        ensure!(took < RECOVERS_WITHIN, "messages arrived only {took:?} after the link healed");
         Ok(())
     }
 
-    /// Every other time so long that the others give it up.
+    /// Pauses a node. Half of the time, the pause lasts until the other nodes give up on it.
     async fn stop(&mut self, node: usize) -> Result<()> {
         let before = self.lost_by_others(node).await?;
         self.faults.begin(Fault::Stopped(node));
@@ -156,16 +156,17 @@ impl Nemesis<'_> {
             self.faults.give_up(at, [0, 1, 2].map(|qos| after[qos] - before[qos]));
         }
         self.faults.end();
-        let how = if given_up.is_some() { ", and was given up" } else { "" };
-        eprintln!("node {node} stood still for {stood:?}{how}; messages came after {:?}", resumed.elapsed());
+        let how = if given_up.is_some() { " and declared gone" } else { "" };
+        eprintln!("node {node} was paused for {stood:?}{how}; recovery took {:?}", resumed.elapsed());
         Ok(())
     }
 
-    /// Waits until the others have forgotten a node that stands still. A moment at which they had not.
+    /// Waits until the other nodes give up on a paused node. Returns the last logical time at which they had
+    /// not yet done so.
     async fn given_up(&self, node: usize) -> Result<u64> {
         let name = Host::Broker(node).to_string();
         let known = Cell::new(self.faults.now());
-        until("the others give it up", TURNS_WITHIN, || async {
+        until("the paused node is declared gone", TURNS_WITHIN, || async {
             let now = self.faults.now();
             let status = self.fleet.status(0).await?;
             if status.nodes.iter().any(|row| row.name == name && !row.address.is_empty()) {
@@ -178,7 +179,7 @@ impl Nemesis<'_> {
         Ok(known.get())
     }
 
-    /// Messages that the other nodes have lost, by QoS.
+    /// The number of messages that the other nodes count as lost, by QoS.
     async fn lost_by_others(&self, node: usize) -> Result<[f64; 3]> {
         let mut lost = [0.0; 3];
         for n in (0..NODES).filter(|n| *n != node) {
@@ -199,10 +200,10 @@ impl Nemesis<'_> {
         let ready = Instant::now();
         messages_cross(self.fleet, self.device).await?;
         self.faults.end();
-        eprintln!("node {node} was killed; messages came {:?} after another one was ready", ready.elapsed());
-        // Until then shared subscriptions may choose it.
+        eprintln!("node {node} was killed; messages arrived {:?} after it was ready again", ready.elapsed());
+        // Shared subscriptions may choose the killed node until the others forget it.
         let name = Host::Broker(node).to_string();
-        until("the others forget the one that died", TURNS_WITHIN, || async {
+        until("the other nodes forget the killed node", TURNS_WITHIN, || async {
             let status = self.fleet.status(0).await?;
             let places = status.nodes.iter().filter(|row| row.name == name && !row.address.is_empty());
             Ok((places.count() == 1).then_some(()))

@@ -1,4 +1,4 @@
-//! The control plane without a majority, a network that loses packets, and a broker that is killed.
+//! Loss of the control plane's quorum, packet loss, and a killed broker.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +11,9 @@ use crate::support::{SLACK, bound, fence, rounds};
 
 const RECOVERS_WITHIN: Duration = Duration::from_secs(30);
 
-/// Waits until broker `n` says that it is not ready, and why.
+/// Waits until broker `n` reports that it is not ready, for the given reason.
 async fn unready(fleet: &Fleet, n: usize, why: &str, limit: Duration) -> Result<()> {
-    until(&format!("broker {n} says {why:?}"), limit, || async {
+    until(&format!("broker {n} reports {why:?}"), limit, || async {
         let (is_ready, text) = fleet.readiness(n).await?;
         Ok((!is_ready && text.contains(why)).then_some(()))
     })
@@ -21,7 +21,7 @@ async fn unready(fleet: &Fleet, n: usize, why: &str, limit: Duration) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_nothing_changes_and_brokers_serve_by_the_stale_policy() -> Result<()> {
+async fn without_a_quorum_changes_fail_and_brokers_follow_the_stale_policy() -> Result<()> {
     let (lease, grace) = (Duration::from_secs(1), Duration::from_secs(3));
     let settings = vec![("lease", "1s"), ("stale_grace", "3s")];
     let fleet = Fleet::start(Plan { settings, ..Plan::default() }).await?;
@@ -36,7 +36,7 @@ async fn without_a_quorum_nothing_changes_and_brokers_serve_by_the_stale_policy(
 
     fleet.connect(0, &other, "within the lease").await?.ping().await?;
     unready(&fleet, 0, "live on the grace", lease + SLACK).await?;
-    eprintln!("unready {:?} after the loss", lost.elapsed());
+    eprintln!("unready {:?} after losing the quorum", lost.elapsed());
     session.ping().await?;
     let refused = fleet.try_connect(0, &other, "within the grace").await?.err();
     ensure!(matches!(refused, Some(Refused::ConnAck(ReasonCode::ServerUnavailable))), "{refused:?}");
@@ -48,7 +48,7 @@ async fn without_a_quorum_nothing_changes_and_brokers_serve_by_the_stale_policy(
     ensure!(took <= lease + grace + SLACK, "closed after {took:?}");
     ensure!(waiting.ended().await? == End::Disconnect(ReasonCode::UseAnotherServer));
     unready(&fleet, 0, "all sessions are closed", SLACK).await?;
-    eprintln!("closed {took:?} after the loss; lease and grace are {:?}", lease + grace);
+    eprintln!("closed {took:?} after losing the quorum; lease plus grace is {:?}", lease + grace);
 
     fleet.start_replica(next).await?;
     for broker in 0..2 {
@@ -64,7 +64,7 @@ async fn without_a_quorum_nothing_changes_and_brokers_serve_by_the_stale_policy(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fence_over_a_network_that_loses_packets_keeps_its_bound() -> Result<()> {
+async fn a_fence_meets_its_bound_despite_packet_loss() -> Result<()> {
     let grace = Duration::from_secs(1);
     let settings = vec![("lease", "2s"), ("stale_grace", "1s")];
     let fleet = Fleet::start(Plan { settings, ..Plan::default() }).await?;
@@ -73,7 +73,7 @@ async fn a_fence_over_a_network_that_loses_packets_keeps_its_bound() -> Result<(
     let mut took = Vec::new();
     for round in 0..rounds(8, 100) {
         let device = fleet.issue(&format!("device-{round}")).await?;
-        // It may be in one of its stale moments.
+        // Packet loss may have let the broker's lease expire for a moment.
         let session = match fleet.try_connect(0, &device, "device").await? {
             Ok(session) => Some(session),
             Err(Refused::ConnAck(_)) => None,
@@ -83,11 +83,11 @@ async fn a_fence_over_a_network_that_loses_packets_keeps_its_bound() -> Result<(
         fenced.expect(1, FenceState::Confirmed)?;
         let state = fenced.node(0)?.state();
         ensure!([FenceState::Confirmed, FenceState::Fenced].contains(&state), "{:#?}", fenced.update);
-        ensure!(fenced.took <= most + SLACK, "{:?} of {most:?}", fenced.took);
+        ensure!(fenced.took <= most + SLACK, "took {:?}, the bound is {most:?}", fenced.took);
         if let Some(session) = session {
             session.ended().await?;
         }
-        ensure!(fleet.try_connect(0, &device, "device").await?.is_err(), "let in after the fence");
+        ensure!(fleet.try_connect(0, &device, "device").await?.is_err(), "accepted after the fence");
         took.push(fenced.took);
     }
     eprintln!("fences with 20 % loss: {}; the bound is {most:?}", crate::support::spread(&took));
@@ -96,7 +96,7 @@ async fn a_fence_over_a_network_that_loses_packets_keeps_its_bound() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_is_killed_disturbs_no_other_and_delays_no_fence_beyond_its_bound() -> Result<()> {
+async fn a_killed_broker_affects_no_other_and_delays_no_fence_beyond_its_bound() -> Result<()> {
     let fleet = Fleet::start(Plan { replicas: 1, ..Plan::default() }).await?;
     let (device, other) = (fleet.issue("device").await?, fleet.issue("other").await?);
     let session = fleet.connect(0, &device, "device").await?;
@@ -109,11 +109,11 @@ async fn a_broker_that_is_killed_disturbs_no_other_and_delays_no_fence_beyond_it
     eprintln!("the fence took {:?}, the bound is {most:?}", fenced.took);
     fenced.expect(0, FenceState::Fenced)?;
     fenced.expect(1, FenceState::Confirmed)?;
-    ensure!(fenced.took <= most + SLACK, "{:?} of {most:?}", fenced.took);
+    ensure!(fenced.took <= most + SLACK, "took {:?}, the bound is {most:?}", fenced.took);
     ensure!(suspended.ended().await? == End::Disconnect(ReasonCode::AdministrativeAction));
     elsewhere.publish_acknowledged("nobody", "is disturbed").await?;
     fleet.start_broker(0).await?;
     fleet.broker_ready(0, RECOVERS_WITHIN).await?;
-    ensure!(fleet.try_connect(0, &device, "device").await?.is_err(), "suspended while it was gone");
+    ensure!(fleet.try_connect(0, &device, "device").await?.is_err(), "the suspension was missed");
     fleet.connect(0, &other, "other").await?.ping().await
 }

@@ -1,5 +1,5 @@
-//! Programs of a release beside today's: they work together until something new is used, and what is new is used only when
-//! every node knows it.
+//! Released binaries alongside current ones. They interoperate until a new feature is used, and a feature is
+//! used only once every node supports it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use revoq_tests::{Client, Fleet, Host, Leaf, Plan, until};
 
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// A leaf that is registered, and the file with the authority that signed it.
+/// A registered leaf certificate, and the certificate file of the external authority that signed it.
 struct Machine {
     leaf: Leaf,
     authority: PathBuf,
@@ -29,14 +29,14 @@ impl Machine {
         Ok(Machine { leaf, authority })
     }
 
-    /// Trusting its authority links the two, which the first release cannot do.
+    /// Trusts the authority, which links it to the leaf. The first release does not support such links.
     async fn trust(&self, fleet: &Fleet) -> Result<Done> {
-        let file = self.authority.to_str().context("a path")?;
+        let file = self.authority.to_str().context("the path is not UTF-8")?;
         fleet.revoqctl(&["authority", "trust", "external", "--certificate", file]).await
     }
 }
 
-/// `revoqctl` of the release.
+/// Runs the released `revoqctl`.
 async fn old_revoqctl(released: &Released, fleet: &Fleet, arguments: &[&str]) -> Result<String> {
     let mut command = tokio::process::Command::new(released.path("revoqctl"));
     command.args(arguments).current_dir(fleet.folder());
@@ -48,21 +48,23 @@ async fn old_revoqctl(released: &Released, fleet: &Fleet, arguments: &[&str]) ->
     Ok(done.out)
 }
 
-/// A device is let in, suspended with proof, and let in again; by both versions of `revoqctl`.
+/// On each broker, connects a device, suspends it with the released `revoqctl`, and reactivates it with the
+/// current one.
 async fn a_cut(released: &Released, fleet: &Fleet, device: &str) -> Result<()> {
     let issued = fleet.issue(device).await?;
     for n in 0..fleet.brokers() {
         let client = fleet.connect(n, &issued, device).await?;
         old_revoqctl(released, fleet, &["certificate", "suspend", "--device", device, "--wait"]).await?;
         client.ended().await?;
-        ensure!(fleet.try_connect(n, &issued, device).await?.is_err(), "suspended");
+        ensure!(fleet.try_connect(n, &issued, device).await?.is_err(), "accepted while suspended");
         fleet.revoqctl_ok(&["certificate", "reactivate", "--device", device, "--wait"]).await?;
     }
     Ok(())
 }
 
-/// A cluster that the release founded, whose control plane is today's by now. What every node knows is used at once, so that an
-/// older node finds no place beside newer ones unless it was there before.
+/// Starts a cluster with released binaries, and upgrades its control plane.
+///
+/// A feature is enabled as soon as every node supports it, so an old broker cannot join a new cluster later.
 async fn with_old_brokers(released: &Released, brokers: usize) -> Result<Fleet> {
     let old = released.path("revoq-broker");
     let mut programs: Vec<_> = (0..brokers).map(|n| (Host::Broker(n), old.clone())).collect();
@@ -73,7 +75,7 @@ async fn with_old_brokers(released: &Released, brokers: usize) -> Result<Fleet> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_of_the_first_release_serves_until_something_new_is_used() -> Result<()> {
+async fn a_broker_of_the_first_release_serves_until_a_new_feature_is_used() -> Result<()> {
     let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
     let fleet = with_old_brokers(&released, 2).await?;
     fleet.upgrade_broker(0).await?;
@@ -87,13 +89,13 @@ async fn a_broker_of_the_first_release_serves_until_something_new_is_used() -> R
     let lacks =
         |name: &str| status.nodes.iter().filter(|node| node.name == name).any(|node| !node.lacks.is_empty());
     ensure!(lacks("broker-2") && !lacks("broker-1") && !lacks("replica-1"), "{status:?}");
-    ensure!(!fleet.revoqctl_ok(&["authority", "list"]).await?.contains("external"), "nothing changed");
+    ensure!(!fleet.revoqctl_ok(&["authority", "list"]).await?.contains("external"), "authority was added");
 
     fleet.broker_process(1).terminate(WITHIN).await?;
     let trusted = machine.trust(&fleet).await?;
     ensure!(trusted.code == 0, "{trusted:?}");
-    ensure!(fleet.status(0).await?.features.iter().any(|name| name == "linked-certificates"), "in use");
-    let client = connect(&fleet, 0, &machine.leaf).await?.context("registered")?;
+    ensure!(fleet.status(0).await?.features.iter().any(|name| name == "linked-certificates"), "not in use");
+    let client = connect(&fleet, 0, &machine.leaf).await?.context("the registered leaf was rejected")?;
     fleet.revoqctl_ok(&["authority", "revoke", "external", "--yes", "--wait"]).await?;
     client.ended().await?;
 
@@ -104,11 +106,11 @@ async fn a_broker_of_the_first_release_serves_until_something_new_is_used() -> R
     fleet.broker_process(1).replace_program(binary("revoq-broker")?).await;
     fleet.start_broker(1).await?;
     fleet.broker_ready(1, WITHIN).await?;
-    ensure!(connect(&fleet, 1, &machine.leaf).await?.is_none(), "revoked there too");
+    ensure!(connect(&fleet, 1, &machine.leaf).await?.is_none(), "the upgraded broker accepts a revoked leaf");
     Ok(())
 }
 
-/// Until then each broker goes on as it did; and clients that were there before need do nothing.
+/// Until then, each broker delivers only locally. Connected clients need not reconnect or resubscribe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
     let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
@@ -130,9 +132,9 @@ async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
         publish(n, &format!("of {n}")).await?;
     }
     for (n, subscriber) in subscribers.iter_mut().enumerate() {
-        ensure!(subscriber.next_message().await?.payload == format!("of {n}"), "each node has its own");
+        ensure!(subscriber.next_message().await?.payload == format!("of {n}"), "expected a local message");
     }
-    ensure!(fleet.status(0).await?.features.is_empty(), "nothing new is in use");
+    ensure!(fleet.status(0).await?.features.is_empty(), "a new feature is in use");
 
     fleet.upgrade_broker(2).await?;
     fleet.wait_linked().await?;
@@ -142,7 +144,7 @@ async fn messages_cross_nodes_once_the_last_broker_is_upgraded() -> Result<()> {
         for subscriber in &mut subscribers {
             ensure!(
                 subscriber.next_message().await?.payload == format!("for all, of {n}"),
-                "{n} is heard by all"
+                "the message from broker {n} must reach every node"
             );
         }
     }
@@ -159,7 +161,7 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     let old = released.path("revoq-control");
     let programs = (0..3).map(|n| (Host::Replica(n), old.clone())).collect();
     let fleet = Fleet::start(Plan { brokers: 1, programs, ..Plan::default() }).await?;
-    // Today's broker and `revoqctl` with the control plane of the release.
+    // The current broker and `revoqctl` work with the released control plane.
     a_cut(&released, &fleet, "pump-0").await?;
     let machine = Machine::register(&fleet).await?;
     for n in 0..3 {
@@ -174,7 +176,8 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     let trusted = machine.trust(&fleet).await?;
     ensure!(trusted.code == 0, "{trusted:?}");
 
-    // Back to the release, which would misread the log from here on: it is sent nothing, and the others go on.
+    // Downgrade one replica. The release would misread the log, so it receives no entries and the other
+    // replicas continue.
     let stale = fleet.replica_process(2);
     stale.terminate(WITHIN).await?;
     stale.replace_program(old).await;
@@ -184,12 +187,12 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
     })
     .await?;
     fleet.revoqctl_ok(&["authority", "revoke", "external", "--yes", "--wait"]).await?;
-    ensure!(connect(&fleet, 0, &machine.leaf).await?.is_none(), "revoked");
+    ensure!(connect(&fleet, 0, &machine.leaf).await?.is_none(), "accepted after revocation");
     let (inside, outside) = (fleet.status(0).await?, fleet.status(2).await?);
-    ensure!(outside.revision < inside.revision, "it is sent nothing: {outside:?}");
+    ensure!(outside.revision < inside.revision, "the old replica received entries: {outside:?}");
     let names: Vec<_> =
         inside.nodes.iter().filter(|node| node.node == inside.leader).map(|node| &node.name).collect();
-    ensure!(names != ["replica-3"], "nobody votes for it: {inside:?}");
+    ensure!(names != ["replica-3"], "the old replica was elected: {inside:?}");
     stale.terminate(WITHIN).await?;
     stale.replace_program(binary("revoq-control")?).await;
     fleet.wipe_replica(2).await?;
@@ -199,7 +202,7 @@ async fn replicas_are_upgraded_one_by_one() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_authority_that_a_release_denied_in_vain_is_denied_after_the_upgrade() -> Result<()> {
+async fn an_authority_suspension_that_a_release_ignored_applies_after_the_upgrade() -> Result<()> {
     let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
     let programs = vec![
         (Host::Replica(0), released.path("revoq-control")),
@@ -211,15 +214,15 @@ async fn an_authority_that_a_release_denied_in_vain_is_denied_after_the_upgrade(
     ensure!(trusted.code == 0, "{trusted:?}");
     let suspend = ["authority", "suspend", "external", "--wait"];
     fleet.revoqctl_ok(&suspend).await?;
-    connect(&fleet, 0, &machine.leaf).await?.context("the release did not know who signed it")?;
+    connect(&fleet, 0, &machine.leaf).await?.context("the release must ignore the suspension")?;
 
     fleet.upgrade_replica(0).await?;
     let again = fleet.revoqctl(&suspend).await?;
     ensure!(
         again.code == 4 && again.err.contains("broker-1"),
-        "the old broker node cannot be told: {again:?}"
+        "the old broker node must block the change: {again:?}"
     );
     fleet.upgrade_broker(0).await?;
-    ensure!(connect(&fleet, 0, &machine.leaf).await?.is_none(), "suspended");
+    ensure!(connect(&fleet, 0, &machine.leaf).await?.is_none(), "accepted while suspended");
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Replacing disks and restarting replicas loses no messages, and a message log without a quorum can be recovered.
+//! Replacing disks and restarting replicas loses no messages, and a message log without a quorum can be
+//! recovered.
 
 use std::path::Path;
 use std::time::Duration;
@@ -118,8 +119,8 @@ impl Scene {
         self.fleet.replica_metric(n, "revoq_control_messages_applied").await
     }
 
-    /// Restarts all replicas with empty message logs, as if they had been replaced before they caught up. The first
-    /// replica gets `copy`, if there is one.
+    /// Restarts all replicas with empty message logs, as if they had been replaced before they caught up. The
+    /// first replica gets `copy`, if there is one.
     async fn lose_message_log(&self, copy: Option<&Path>) -> Result<()> {
         self.stop(&[0, 1, 2]).await?;
         for n in 0..3 {
@@ -178,7 +179,7 @@ async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
     scene.publish(0..count, PAYLOAD_BYTES).await?;
     scene.replace_disk(0).await?;
     scene.fleet.replica_process(1).kill().await?;
-    // Each acknowledgement needs the new replica, and fails the test if it takes much longer than an election.
+    // Each acknowledgement needs the new replica. The test fails if one takes much longer than an election.
     scene.publish(count..2 * count, PAYLOAD_BYTES).await?;
 
     let name = Host::Replica(1).to_string();
@@ -195,9 +196,9 @@ async fn a_replica_that_is_ready_can_take_the_place_of_another() -> Result<()> {
         scene.wait_for_status(n, "leader and follower show the dead replica", is_shown).await?;
         scene.wait_for_metric(n, "safe_to_stop", 0).await?;
     }
-    let status = scene.wait_for_status(0, "a status", |_| true).await?;
+    let status = scene.wait_for_status(0, "the replica reports its status", |_| true).await?;
     let third =
-        status.nodes.iter().find(|node| node.name == Host::Replica(2).to_string()).context("a row")?;
+        status.nodes.iter().find(|node| node.name == Host::Replica(2).to_string()).context("not listed")?;
     scene.revoqctl(&["cluster", "remove", &third.node.to_string()], false, "would not be a quorum").await?;
 
     // A plain restart has a backlog too.
@@ -277,7 +278,7 @@ async fn a_message_log_without_any_copy_restarts_empty() -> Result<()> {
     scene.expect_applied(2, index).await?;
 
     let mut client = scene.resume().await?;
-    ensure!(!client.is_session_present(), "the log is empty");
+    ensure!(!client.is_session_present(), "the session survived an empty log");
     client.subscribe("queue").await?;
     drop(client);
     scene.publish(3..6, 0).await?;

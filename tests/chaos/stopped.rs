@@ -1,7 +1,8 @@
-//! A broker that is stopped for longer than lease and grace, and runs on: nothing passes for whoever was denied meanwhile.
+//! A broker that is paused for longer than its lease and grace period, and then resumes. No traffic may pass
+//! for a device that was denied during the pause.
 //!
-//! It is stopped at a random moment in the middle of a flood, so that reads are half worked through and the kernel's
-//! buffers are full. Everything else happens while it cannot notice.
+//! The broker is paused at a random moment during a flood, so that its input is partly processed and the
+//! kernel's buffers are full. The suspension and its fence complete during the pause.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,25 +20,26 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{LEASE, SLACK, bound, fence, rounds};
 
-/// Messages in one write of a flood: more than one read of the broker takes.
+/// The number of messages in one write of a flood. They exceed the size of one read by the broker.
 const BATCH: usize = 400;
-/// Messages of each client after the fence, half of them at QoS 1.
+/// The number of messages that each client sends after the fence, half of them at QoS 1.
 const LATE: u16 = 100;
 const LATE_PAYLOAD: &str = "sent after the fence";
 const ENDS_WITHIN: Duration = Duration::from_secs(20);
 
-/// What a listener heard.
+/// The messages that a subscriber received.
 #[derive(Default)]
 struct Heard {
-    /// Of what was sent after the fence.
+    /// Messages sent after the fence.
     late: AtomicUsize,
-    /// Of what was sent before the stop, before the broker ran on and after it.
+    /// Messages sent before the pause, and received before (`early`) or after (`after_resume`) the broker
+    /// resumed.
     early: AtomicUsize,
     woken: AtomicUsize,
     is_woken: AtomicBool,
 }
 
-/// A client that listens to the end of its session.
+/// A subscriber that counts messages until its session ends.
 struct Listener {
     heard: Arc<Heard>,
     end: JoinHandle<End>,
@@ -46,7 +48,7 @@ struct Listener {
 impl Listener {
     async fn start(fleet: &Fleet, device: &Device, client_id: &str, filter: &str) -> Result<Listener> {
         let mut client = fleet.connect(0, device, client_id).await?;
-        // At QoS 0: one that acknowledges nothing would be cut for that.
+        // Use QoS 0, because the broker would disconnect a client that never acknowledges.
         client.subscribe_at(filter, QoS::AtMostOnce).await?;
         let heard = Arc::<Heard>::default();
         let noted = Arc::clone(&heard);
@@ -63,43 +65,43 @@ impl Listener {
         Ok(Listener { heard, end })
     }
 
-    /// Waits until it has heard something.
+    /// Waits for the first message.
     async fn hears(&self, who: &str) -> Result<()> {
-        until(&format!("{who} hears something"), ENDS_WITHIN, || async {
+        until(&format!("{who} receives a message"), ENDS_WITHIN, || async {
             Ok((self.heard.early.load(Ordering::SeqCst) > 0).then_some(()))
         })
         .await
     }
 
-    /// The broker runs on from now on.
+    /// Records that the broker is about to resume.
     fn woken(&self) {
         self.heard.is_woken.store(true, Ordering::SeqCst);
     }
 
-    /// Waits for the end, which must be the lease's, and checks what was heard until then.
+    /// Waits for the expired lease to end the session, and checks that no late message arrived.
     async fn finish(self, who: &str) -> Result<()> {
         let end = timeout(ENDS_WITHIN, self.end).await??;
         ensure!(matches!(end, End::Disconnect(ReasonCode::UseAnotherServer) | End::Silent), "{who}: {end:?}");
         let count = |of: &AtomicUsize| of.load(Ordering::SeqCst);
         let (early, woken, late) =
             (count(&self.heard.early), count(&self.heard.woken), count(&self.heard.late));
-        ensure!(late == 0, "{who} heard {late} messages that were sent after the fence");
-        eprintln!("{who}: {early} messages before the broker ran on, {woken} after it, of those sent before");
+        ensure!(late == 0, "{who} received {late} messages that were sent after the fence");
+        eprintln!("{who}: {early} early messages arrived before the broker resumed, {woken} afterwards");
         Ok(())
     }
 }
 
-/// What the floods do.
+/// The current phase of the flooding clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Flood,
-    /// The broker is stopped.
+    /// The broker is paused.
     Wait,
     /// The fence is complete.
     Late,
 }
 
-/// Publishes at QoS 0 as fast as it can, and more when the fence is complete.
+/// Publishes at QoS 0 as fast as possible, and sends late messages once the fence is complete.
 async fn flood(mut client: Client, topic: &'static str, mut phase: watch::Receiver<Phase>) -> Result<()> {
     let batch = vec![message(topic, "sent before the fence", None)?; BATCH];
     while *phase.borrow_and_update() == Phase::Flood {
@@ -111,7 +113,7 @@ async fn flood(mut client: Client, topic: &'static str, mut phase: watch::Receiv
     Ok(())
 }
 
-/// Publishes after the fence, as much as the kernel's buffers take at once.
+/// Publishes after the fence, in one write that fits in the kernel's buffers.
 async fn send_late(client: &mut Client, topic: &str) -> Result<()> {
     let mut packets = Vec::new();
     let mut packet_id = PacketId::FIRST;
@@ -123,9 +125,9 @@ async fn send_late(client: &mut Client, topic: &str) -> Result<()> {
     Ok(())
 }
 
-/// One stop at a random moment.
+/// Pauses the broker at a random moment, suspends a device, and resumes the broker.
 async fn stop_once(fleet: &Fleet, denied: &Device, bystander: &Device) -> Result<()> {
-    // `up` is from the device that is denied to the bystander, `down` the other way round.
+    // The topic `up` goes from the denied device to the bystander, and `down` in the opposite direction.
     let listening = Listener::start(fleet, bystander, "bystander listens", "up").await?;
     let deaf = Listener::start(fleet, denied, "denied listens", "down").await?;
     let mut late_up = fleet.connect(0, denied, "denied sends later").await?;
@@ -149,8 +151,8 @@ async fn stop_once(fleet: &Fleet, denied: &Device, bystander: &Device) -> Result
     let fenced = fence(fleet, 0, Transition::Suspend, denied).await?;
     fenced.expect(0, FenceState::Fenced)?;
     let most = bound(LEASE, Duration::ZERO);
-    ensure!(fenced.took <= most + SLACK, "the fence took {:?} of {most:?}", fenced.took);
-    eprintln!("stopped after {moment:?}; the fence took {:?}, the bound is {most:?}", fenced.took);
+    ensure!(fenced.took <= most + SLACK, "the fence took {:?}, the bound is {most:?}", fenced.took);
+    eprintln!("paused after {moment:?}; the fence took {:?}, the bound is {most:?}", fenced.took);
     phase.send_replace(Phase::Late);
     send_late(&mut late_up, "up").await?;
     send_late(&mut late_down, "down").await?;
@@ -161,7 +163,7 @@ async fn stop_once(fleet: &Fleet, denied: &Device, bystander: &Device) -> Result
     listening.finish("the bystander").await?;
     deaf.finish("the denied device").await?;
     for flood in floods {
-        // One whose write the end of the connection broke off has failed, which is as good.
+        // A flood may fail because its connection was closed during a write. That is acceptable.
         let _ = timeout(ENDS_WITHIN, flood).await??;
     }
     fleet.broker_ready(0, ENDS_WITHIN).await?;
@@ -173,7 +175,7 @@ async fn stop_once(fleet: &Fleet, denied: &Device, bystander: &Device) -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_was_stopped_lets_nothing_pass_when_it_runs_on() -> Result<()> {
+async fn a_resumed_broker_passes_no_traffic_for_a_denied_device() -> Result<()> {
     let settings = vec![("lease", "1s"), ("stale_grace", "0s")];
     let fleet = Fleet::start(Plan { replicas: 1, brokers: 1, settings, ..Plan::default() }).await?;
     let (denied, bystander) = (fleet.issue("denied").await?, fleet.issue("bystander").await?);
@@ -182,6 +184,6 @@ async fn a_broker_that_was_stopped_lets_nothing_pass_when_it_runs_on() -> Result
         stop_once(&fleet, &denied, &bystander).await?;
     }
     let log = fleet.broker_process(0).log();
-    ensure!(!log.contains("panicked"), "{} said:\n{log}", Host::Broker(0));
+    ensure!(!log.contains("panicked"), "{} panicked:\n{log}", Host::Broker(0));
     Ok(())
 }

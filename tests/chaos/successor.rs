@@ -74,7 +74,7 @@ async fn expect_waiting(cluster: &Access, revision: u64, node: u64) -> Result<()
     Ok(())
 }
 
-/// A new change is confirmed by exactly one node.
+/// Checks that exactly one node confirms a new change.
 async fn expect_confirmed(cluster: &Access, device: &str) -> Result<()> {
     let update = cluster.fence(0, suspend(cluster, device).await?).await?;
     ensure!(matches!(&update.nodes[..], [line] if line.state() == FenceState::Confirmed), "{update:#?}");
@@ -95,8 +95,8 @@ async fn start_broker(cluster: &Access, name: &str, replica: SocketAddr, directo
     Ok(command.env("REVOQ_BROKER_RUNTIME_DIRECTORY", directory).kill_on_drop(true).spawn()?)
 }
 
-/// Relays one connection at a time to the first replica, until `count` nodes have this name. It then closes the connection,
-/// so the response to that join is lost.
+/// Relays one connection at a time to the first replica, until `count` nodes have this name. It then closes
+/// the connection, so the response to that join is lost.
 async fn lose_join_response(relay: &TcpListener, cluster: &Access, name: &str, count: usize) -> Result<()> {
     let relaying = async {
         loop {
@@ -201,7 +201,7 @@ async fn offers_do_not_let_a_token_be_used_twice() -> Result<()> {
     let first =
         v1::JoinRequest { offer: client.join(prepare.clone()).await?.into_inner().offer, ..request.clone() };
     let second = v1::JoinRequest { offer: client.join(prepare).await?.into_inner().offer, ..request };
-    ensure!(nodes(&lab, "new").await?.is_empty(), "an offer changes nothing");
+    ensure!(nodes(&lab, "new").await?.is_empty(), "an offer added a node");
     let joined = client.join(first.clone()).await?.into_inner();
     ensure!(client.join(first.clone()).await?.into_inner() == joined);
     let altered = v1::JoinRequest { kind: NodeKind::Replica.into(), ..first };
@@ -285,7 +285,7 @@ async fn a_successor_that_crashes_before_it_reports_is_reported_too() -> Result<
     let mut first = start_broker(&lab, "chain", lab.replica(0), directory.path()).await?;
     has_status(&lab, "chain", "fresh").await?;
     first.kill().await?;
-    // The second is a member, but never learns of it.
+    // The second node joins, but never receives the response.
     let relay = TcpListener::bind("127.0.0.1:0").await?;
     let mut second = start_broker(&lab, "chain", relay.local_addr()?, directory.path()).await?;
     lose_join_response(&relay, &lab, "chain", 2).await?;
@@ -304,11 +304,11 @@ async fn is_deleted(file: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_or_partitioned_broker_is_waited_for_despite_namesakes() -> Result<()> {
+async fn a_paused_or_partitioned_broker_is_waited_for_despite_nodes_of_the_same_name() -> Result<()> {
     let (directory, copy) = (TempDir::new()?, TempDir::new()?);
     let fleet = Fleet::start(plan(1, 1, &directory)).await?;
     let node = only_node(&fleet, "broker-1", 0).await?;
-    let file = std::fs::read_dir(directory.path())?.next().context("an exit proof")??;
+    let file = std::fs::read_dir(directory.path())?.next().context("no exit proof was written")??;
     for is_paused in [true, false] {
         if is_paused {
             fleet.broker_process(0).pause().await?;
@@ -322,7 +322,8 @@ async fn a_paused_or_partitioned_broker_is_waited_for_despite_namesakes() -> Res
         is_deleted(&copy.path().join(file.file_name())).await?;
         expect_waiting(&fleet, revision, node).await?;
 
-        // A namesake in the same directory. It has examined every file once it deletes this one.
+        // Start a node with the same name and directory. Once it deletes this marker, it has examined every
+        // file.
         let marker = directory.path().join("marker.proof");
         std::fs::write(&marker, "")?;
         let mut with_original = start_broker(&fleet, "broker-1", fleet.replica(0), directory.path()).await?;

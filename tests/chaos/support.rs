@@ -1,4 +1,4 @@
-//! What the tests of this folder share.
+//! Helpers shared by the chaos tests.
 
 use std::time::{Duration, Instant};
 
@@ -6,30 +6,30 @@ use anyhow::{Result, ensure};
 use revoq_proto::v1::{FenceNode, FenceState, FenceUpdate, Transition};
 use revoq_tests::{Device, Fleet, Host};
 
-/// The lease of a plan that does not say otherwise.
+/// The lease of the default cluster configuration in tests.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
-/// Its stale grace.
+/// The grace period of the default cluster configuration in tests.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
-/// What a busy machine may take to run a task that is due, to carry a message and to answer.
+/// Allowance for scheduling, network and response delays on a busy machine.
 pub(crate) const SLACK: Duration = Duration::from_secs(1);
 
-/// Many more rounds.
+/// Whether `REVOQ_LONG` selects the long versions of the tests.
 pub(crate) fn long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
-/// How many of something: few, or many in the long form.
+/// Returns `many` in a long run, and `few` otherwise.
 pub(crate) fn rounds(few: usize, many: usize) -> usize {
     if long() { many } else { few }
 }
 
-/// The longest that a fence takes for a node that does not confirm, from its commit on, as the configuration reference
-/// gives it.
+/// The maximum time from a commit until its fence completes without a node's confirmation, according to the
+/// configuration reference.
 pub(crate) fn bound(lease: Duration, grace: Duration) -> Duration {
     lease.mul_f64(1.01) + Duration::from_millis(100) + grace.mul_f64(1.01)
 }
 
-/// A fence and how long it took.
+/// A completed fence and its duration.
 pub(crate) struct Fenced {
     pub(crate) update: FenceUpdate,
     pub(crate) at: Instant,
@@ -37,7 +37,7 @@ pub(crate) struct Fenced {
 }
 
 impl Fenced {
-    /// What became of broker `n`.
+    /// The fence state of broker `n`.
     pub(crate) fn node(&self, n: usize) -> Result<&FenceNode> {
         let name = Host::Broker(n).to_string();
         let node = self.update.nodes.iter().find(|node| node.name == name);
@@ -51,7 +51,7 @@ impl Fenced {
     }
 }
 
-/// Changes the state of a device through replica `n` and follows the fence from the commit.
+/// Changes the state of a device through replica `n`, and times the fence from the commit.
 pub(crate) async fn fence(
     fleet: &Fleet,
     n: usize,
@@ -65,7 +65,7 @@ pub(crate) async fn fence(
     Ok(Fenced { update, at, took: at - committed })
 }
 
-/// A short text of figures: the least, the median and the greatest.
+/// Formats the minimum, median and maximum of `times`.
 pub(crate) fn spread(times: &[Duration]) -> String {
     let mut sorted = times.to_vec();
     sorted.sort();

@@ -1,4 +1,5 @@
-//! Watchers of the credentials that go on at another replica when one goes away, and what each of them saw.
+//! Watchers of credential events that fail over between replicas, and checks of the events that they
+//! received.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +14,20 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The last event reaches every watcher within this.
+/// Time limit for the last event to reach every watcher.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
-/// The action of the event after which watchers end: a change of a setting, which a workload does not do.
+/// The action of the event that stops the watchers. The workload itself never changes a setting.
 const LAST: &str = "setting.set";
 
-/// Watchers that began at one revision: one that prefers each replica, and `revoqctl watch`.
+/// Watchers that start at the same revision: one per replica, and `revoqctl watch`.
 pub(crate) struct Watchers {
     after: u64,
     running: JoinSet<Result<Seen>>,
     command: Talker,
 }
 
-/// What one watcher saw.
+/// The events that one watcher received.
 struct Seen {
     who: String,
     revisions: Vec<u64>,
@@ -34,7 +35,7 @@ struct Seen {
 }
 
 impl Watchers {
-    /// Starts them with the events after the present revision.
+    /// Starts the watchers after the current revision.
     pub(crate) async fn start(fleet: &Fleet) -> Result<Watchers> {
         let after = fleet.status(fleet.leader().await?).await?.revision;
         let mut running = JoinSet::new();
@@ -48,8 +49,10 @@ impl Watchers {
         Ok(Watchers { after, running, command })
     }
 
-    /// Waits until each has seen the event of `last`, and checks that each saw what the replicas have stored: each
-    /// revision once, in order. How many events, and how many streams of all watchers broke.
+    /// Waits until every watcher has received revision `last`, and checks that each received the stored
+    /// revisions exactly once and in order.
+    ///
+    /// Returns the number of events and the total number of broken streams.
     pub(crate) async fn finish(mut self, fleet: &Fleet, last: u64) -> Result<(usize, usize)> {
         let expected = stored(fleet, self.after, last).await?;
         let mut broken = 0;
@@ -66,7 +69,7 @@ impl Watchers {
         all.push(Seen { who: "revoqctl watch".to_owned(), revisions: shown, streams: 1 });
         for Seen { who, revisions, streams } in all {
             let same = revisions == expected;
-            ensure!(same, "{who} saw\n{revisions:?}\nand not\n{expected:?}");
+            ensure!(same, "{who} received\n{revisions:?}\ninstead of\n{expected:?}");
             broken += streams - 1;
         }
         Ok((expected.len(), broken))
@@ -78,7 +81,7 @@ fn revision_of(line: &str) -> Result<u64> {
     value["revision"].as_u64().with_context(|| format!("no revision in {line}"))
 }
 
-/// Watches at one replica after the other until the last event.
+/// Watches the replicas in turn, moving on when a stream breaks, until the last event.
 async fn watch(who: String, channels: Arc<[Channel]>, after: u64) -> Result<Seen> {
     let mut seen = Seen { who, revisions: Vec::new(), streams: 0 };
     for channel in channels.iter().cycle() {
@@ -99,7 +102,7 @@ async fn watch(who: String, channels: Arc<[Channel]>, after: u64) -> Result<Seen
     bail!("there are no replicas")
 }
 
-/// What every replica has stored, which must be the same.
+/// Returns the stored revisions, which must be the same on every replica.
 async fn stored(fleet: &Fleet, after: u64, last: u64) -> Result<Vec<u64>> {
     let mut lists = Vec::new();
     for n in 0..fleet.replicas() {
@@ -108,7 +111,7 @@ async fn stored(fleet: &Fleet, after: u64, last: u64) -> Result<Vec<u64>> {
         let mut revisions = Vec::new();
         let read = async {
             while revisions.last() != Some(&last) {
-                revisions.push(events.message().await?.context("the events end early")?.revision);
+                revisions.push(events.message().await?.context("the event stream ended early")?.revision);
             }
             Ok::<_, anyhow::Error>(())
         };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use revoq_broker::ListenerKind;
 use revoq_mqtt::Version;
-use revoq_proto::client::{Identity, Options as Dial, Tls, endpoint};
+use revoq_proto::client::{Identity, Options as ClientOptions, Tls, endpoint};
 use revoq_proto::context::Bundle;
 use revoq_proto::v1;
 use rustls::ClientConfig;
@@ -64,7 +64,7 @@ async fn request_certificate(channel: Channel, request: v1::IssueCertificateRequ
     let issued = v1::certificates_client::CertificatesClient::new(channel).issue(request).await?.into_inner();
     let chain = issued.chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
     let key = PrivateKeyDer::try_from(issued.private_key.to_vec()).map_err(anyhow::Error::msg)?;
-    let certificate = issued.certificate.context("a certificate is answered")?;
+    let certificate = issued.certificate.context("the response has no certificate")?;
     Ok(Device { name, leaf: Leaf { chain, key }, certificate })
 }
 
@@ -110,7 +110,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// Loads the bundle at `bundle_path`. `folder` is the directory for the test's files.
+    /// Loads the bundle at `bundle_path`. `directory` holds the test's files.
     pub fn new(
         bundle_path: PathBuf,
         replicas: Vec<SocketAddr>,
@@ -120,7 +120,7 @@ impl Access {
         let bundle = Bundle::parse(&std::fs::read_to_string(&bundle_path)?)?;
         let mut roots =
             revoq_proto::pem::decode_all("authority", revoq_proto::pem::CERTIFICATE, &bundle.authority)?;
-        let root = CertificateDer::from(roots.pop().context("the bundle has an authority")?);
+        let root = CertificateDer::from(roots.pop().context("the bundle has no authority")?);
         Ok(Access { root, bundle, bundle_path, replicas, brokers, folder: folder.to_owned() })
     }
 
@@ -166,7 +166,7 @@ impl Access {
             key_pem: key.to_owned(),
             authority_pem: self.bundle.authority.clone(),
         });
-        Ok(endpoint(&self.replicas[n].to_string(), &tls, Dial::default())?.connect_lazy())
+        Ok(endpoint(&self.replicas[n].to_string(), &tls, ClientOptions::default())?.connect_lazy())
     }
 
     /// Creates an authority in the tenant `default`.
@@ -174,7 +174,7 @@ impl Access {
         let request =
             v1::CreateAuthorityRequest { tenant: TENANT.into(), name: name.into(), ..Default::default() };
         let mut client = v1::authorities_client::AuthoritiesClient::new(self.channel(0)?);
-        client.create(request).await?.into_inner().authority.context("an authority is answered")
+        client.create(request).await?.into_inner().authority.context("the response has no authority")
     }
 
     /// Issues a certificate with a generated key from the authority `factory`.
@@ -192,7 +192,7 @@ impl Access {
         issue(self.channel(0)?, tenant, authority, device).await
     }
 
-    /// Like [`Access::issue`], but the certificate is valid for `ttl_ms` milliseconds.
+    /// Like [`Self::issue`], but the certificate is valid for `ttl_ms` milliseconds.
     pub async fn issue_for(&self, device: &str, ttl_ms: u64) -> Result<Device> {
         let request = v1::IssueCertificateRequest {
             tenant: TENANT.into(),
@@ -213,7 +213,7 @@ impl Access {
             certificate: certificate.to_vec().into(),
         };
         let answer = v1::certificates_client::CertificatesClient::new(channel).register(request).await?;
-        Ok(answer.into_inner().certificate.expect("a certificate is answered"))
+        Ok(answer.into_inner().certificate.expect("the response has a certificate"))
     }
 
     /// Registers an existing token for a device in the tenant `default`.
@@ -221,12 +221,12 @@ impl Access {
         self.create_token_until(device, text, 0).await
     }
 
-    /// Like [`Access::create_token`], with an expiry in milliseconds since the Unix epoch. 0 means no expiry.
+    /// Like [`Self::create_token`], with an expiry in milliseconds since the Unix epoch. 0 means no expiry.
     pub async fn create_token_until(&self, device: &str, text: &str, not_after_ms: u64) -> Result<v1::Token> {
         let (tenant, device, text) = (TENANT.into(), device.into(), text.into());
         let request = v1::CreateTokenRequest { tenant, device, not_after_ms, text };
         let mut client = v1::tokens_client::TokensClient::new(self.channel(0)?);
-        client.create(request).await?.into_inner().token.context("a token is answered")
+        client.create(request).await?.into_inner().token.context("the response has no token")
     }
 
     /// Requests a state transition from replica `n`.
@@ -261,7 +261,7 @@ impl Access {
         let mut client = v1::credentials_client::CredentialsClient::new(self.channel(n)?);
         let mut updates = client.fence(v1::FenceRequest { revision }).await?.into_inner();
         let update = tokio::time::timeout(mqtt::ANSWERS_WITHIN, updates.message()).await;
-        update.context("the fence says nothing")??.context("the fence ended at once")
+        update.context("no fence update arrived")??.context("the fence stream ended early")
     }
 
     /// Requests a state transition from replica `n` and waits for its fence.
@@ -308,7 +308,7 @@ impl Access {
         self.fence(0, answer.revision).await
     }
 
-    /// The cluster as replica `n` sees it.
+    /// Returns the cluster status as replica `n` reports it.
     pub async fn status(&self, n: usize) -> Result<v1::ClusterStatusResponse, Status> {
         let channel = self.channel(n).map_err(|error| Status::internal(error.to_string()))?;
         let mut request = tonic::Request::new(v1::ClusterStatusRequest {});
@@ -338,7 +338,7 @@ impl Access {
         let broker = &self.brokers[n];
         let also = broker.also.iter().find(|(other, _)| *other == kind).map(|(_, address)| *address);
         let tls = (kind == ListenerKind::Tls).then_some(broker.tls);
-        also.or(tls).expect("the test asked for this listener")
+        also.or(tls).expect("the test configured this listener")
     }
 
     /// Returns whether broker `n` reports ready, and the response body.
@@ -355,10 +355,10 @@ impl Access {
     /// Connects a device to broker `n` with MQTT 5.0.
     pub async fn connect(&self, n: usize, device: &Device, client_id: &str) -> Result<Client> {
         let attempt = self.try_connect(n, device, client_id).await?;
-        attempt.map_err(|refused| anyhow::anyhow!("{client_id} is refused at broker {n}: {refused:?}"))
+        attempt.map_err(|refused| anyhow::anyhow!("broker {n} rejected {client_id}: {refused:?}"))
     }
 
-    /// Like [`Access::connect`], but returns a rejection as the inner error.
+    /// Like [`Self::connect`], but returns a rejection as the inner error.
     pub async fn try_connect(
         &self,
         n: usize,
@@ -393,7 +393,7 @@ impl Access {
         run_with(&mut self.revoqctl_command(arguments)?).await
     }
 
-    /// Like [`Access::revoqctl`], but requires success and returns the standard output.
+    /// Like [`Self::revoqctl`], but requires success and returns the standard output.
     pub async fn revoqctl_ok(&self, arguments: &[&str]) -> Result<String> {
         let done = self.revoqctl(arguments).await?;
         anyhow::ensure!(done.code == 0, "revoqctl {arguments:?}: {done:?}");
@@ -407,7 +407,7 @@ impl Access {
 
     /// Waits until each of `brokers` has at least `links` mesh links.
     pub async fn wait_links(&self, brokers: Range<usize>, links: usize) -> Result<()> {
-        until("the brokers have their links", LINKED_WITHIN, || async {
+        until("the brokers have established their mesh links", LINKED_WITHIN, || async {
             for n in brokers.clone() {
                 if self.metric(n, "revoq_broker_mesh_links", "").await? < links as f64 {
                     return Ok(None);

@@ -51,13 +51,13 @@ impl Daemon {
     /// Starts the process. The environment variables in `more` apply to this run only.
     pub(crate) async fn start(&self, hosts: &Hosts, more: &[(&str, &str)]) -> Result<()> {
         let mut running = self.running.lock().await;
-        ensure!(running.is_none(), "{} is running", self.host);
+        ensure!(running.is_none(), "{} is already running", self.host);
         let log = File::options().create(true).append(true).open(&self.log)?;
         let mut command = hosts.command(self.host, &*self.program.lock().await);
         command.args(&self.arguments).envs(self.environment.iter().cloned()).envs(more.iter().copied());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
         let child = command.spawn().with_context(|| format!("starting {}", self.host))?;
-        hosts.started(self.host, child.id().context("it runs")?);
+        hosts.started(self.host, child.id().context("the process exited immediately")?);
         *running = Some(child);
         Ok(())
     }
@@ -100,7 +100,7 @@ impl Daemon {
         let mut nanoseconds = 0;
         for thread in std::fs::read_dir(self.proc().await?.join("task"))? {
             let figures = std::fs::read_to_string(thread?.path().join("schedstat"))?;
-            let on_processor = figures.split_whitespace().next().context("schedstat has three figures")?;
+            let on_processor = figures.split_whitespace().next().context("schedstat is empty")?;
             nanoseconds += on_processor.parse::<u64>()?;
         }
         Ok(Duration::from_nanos(nanoseconds))
@@ -147,7 +147,7 @@ impl Daemon {
 
     /// Waits for the process to exit, and returns the exit status.
     pub async fn ended(&self, limit: Duration) -> Result<ExitStatus> {
-        let what = format!("{} ends", self.host);
+        let what = format!("{} exits", self.host);
         let status = until(&what, limit, || async {
             match &mut *self.running.lock().await {
                 Some(child) => Ok(child.try_wait()?),
@@ -164,7 +164,7 @@ impl Daemon {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// The length of the log in bytes, for [`Daemon::log_since`].
+    /// The length of the log in bytes, for [`Self::log_since`].
     pub fn log_length(&self) -> usize {
         self.log().len()
     }
@@ -198,7 +198,7 @@ impl Drop for Daemon {
     }
 }
 
-/// SIGSTOP takes effect when each thread next returns from the kernel.
+/// Checks all threads, because SIGSTOP takes effect only when each thread next returns from the kernel.
 fn threads_are_stopped(pid: Pid) -> Result<bool> {
     let tasks = Path::new("/proc").join(pid.as_raw_nonzero().to_string()).join("task");
     for task in std::fs::read_dir(tasks)? {

@@ -22,7 +22,7 @@ impl SmallDisk {
         match mount("revoq-tests", path, "tmpfs", MountFlags::empty(), &*options) {
             Ok(()) => Ok(Some(SmallDisk { path: path.to_owned() })),
             Err(rustix::io::Errno::PERM) => {
-                eprintln!("no small disk: only root can mount one");
+                eprintln!("skipped: mounting a small disk requires root");
                 Ok(None)
             }
             Err(error) => Err(error).with_context(|| format!("mounting on {}", path.display())),
@@ -57,7 +57,7 @@ impl SmallDisk {
         }
     }
 
-    /// Frees the space used by [`SmallDisk::keep_full`].
+    /// Frees the space used by [`Self::keep_full`].
     pub fn free(&self) -> Result<()> {
         Ok(std::fs::remove_file(self.ballast())?)
     }
@@ -71,7 +71,7 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         // A process that was just killed may still be using the mount, so unmount lazily.
         if let Err(error) = unmount(&self.path, UnmountFlags::DETACH) {
-            eprintln!("{} stays mounted: {error}", self.path.display());
+            eprintln!("cannot unmount {}: {error}", self.path.display());
         }
     }
 }

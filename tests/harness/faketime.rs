@@ -12,7 +12,7 @@ pub struct FakeClock {
 }
 
 impl FakeClock {
-    /// A correct clock for replica `n`. It takes effect with [`FakeClock::restart`].
+    /// Creates a correct clock for replica `n`. It takes effect with [`Self::restart`].
     pub fn new(fleet: &Fleet, n: usize) -> Result<FakeClock> {
         let clock = FakeClock { file: fleet.folder().join(format!("faketime-{n}")) };
         clock.set(0)?;
@@ -23,8 +23,8 @@ impl FakeClock {
     pub async fn restart(&self, fleet: &Fleet, n: usize) -> Result<()> {
         let library = library()?;
         let variables = [
-            ("LD_PRELOAD", library.to_str().context("a path")?),
-            ("FAKETIME_TIMESTAMP_FILE", self.file.to_str().context("a path")?),
+            ("LD_PRELOAD", library.to_str().context("the path is not UTF-8")?),
+            ("FAKETIME_TIMESTAMP_FILE", self.file.to_str().context("the path is not UTF-8")?),
             ("FAKETIME_CACHE_DURATION", "1"),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
             ("FAKETIME_DISABLE_SHM", "1"),

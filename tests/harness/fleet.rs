@@ -44,7 +44,7 @@ pub struct Plan {
     /// Whether replicas get a static peer list and bootstrap the cluster themselves. Brokers then join with a
     /// secret.
     pub is_told: bool,
-    /// The index of such a replica to kill and restart, and the delay after startup.
+    /// The index of a statically configured replica to kill and restart, and how long after startup to do so.
     pub interrupted: Option<(usize, Duration)>,
     /// Environment variables for every replica.
     pub replica_environment: Vec<(&'static str, &'static str)>,
@@ -103,7 +103,8 @@ struct Broker {
     http: Listener,
 }
 
-/// A running cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`Access`].
+/// A running cluster with one authority, `factory`, in the tenant `default`. Dereferences to
+/// [`ClusterAccess`].
 ///
 /// All operations take a shared reference, so that faults can be injected while a workload runs.
 pub struct Fleet {
@@ -129,7 +130,7 @@ impl Deref for Fleet {
 impl Fleet {
     /// Starts the cluster, and waits until every replica is a voter and every broker is ready.
     pub async fn start(plan: Plan) -> Result<Fleet> {
-        ensure!(plan.replicas > 0, "a cluster has a replica");
+        ensure!(plan.replicas > 0, "a cluster needs at least one replica");
         let folder = TempDir::with_prefix("revoq-")?;
         let members: Vec<Host> =
             (0..plan.replicas).map(Host::Replica).chain((0..plan.brokers).map(Host::Broker)).collect();
@@ -172,7 +173,7 @@ impl Fleet {
 
     async fn fill(&mut self, plan: &Plan) -> Result<()> {
         let serves = || async { Ok(self.status(0).await.ok().filter(|status| status.leader != 0)) };
-        until("the first replica leads", STARTS_WITHIN, serves).await?;
+        until("the first replica is the leader", STARTS_WITHIN, serves).await?;
         self.create_authority(AUTHORITY).await?;
         if plan.programs.is_empty() {
             // An older binary may not know the setting.
@@ -259,11 +260,11 @@ impl Fleet {
     /// Removes the stopped replica `n` from the cluster and empties its data directory, so that it joins as a
     /// new member on its next start.
     pub async fn wipe_replica(&self, n: usize) -> Result<()> {
-        ensure!(!self.replicas[n].daemon.is_running().await?, "replica {n} is running");
+        ensure!(!self.replicas[n].daemon.is_running().await?, "replica {n} is still running");
         let leader = self.leader().await?;
         let name = Host::Replica(n).to_string();
         let status = self.status(leader).await?;
-        let row = status.nodes.iter().find(|node| node.name == name).context("it is a member")?;
+        let row = status.nodes.iter().find(|node| node.name == name).context("the replica is not a member")?;
         let request = v1::RemoveNodeRequest { node: row.node };
         v1::cluster_client::ClusterClient::new(self.channel(leader)?).remove_node(request).await?;
         // The directory itself may be a mount point.
@@ -311,7 +312,7 @@ impl Fleet {
 
     /// Waits until a majority of all replicas agrees on a leader, and returns its index.
     pub async fn leader(&self) -> Result<usize> {
-        until("a majority knows a leader", STARTS_WITHIN, || async { self.known_leader().await }).await
+        until("a majority agrees on a leader", STARTS_WITHIN, || async { self.known_leader().await }).await
     }
 
     /// The index of a replica that reports being the leader of the message log.
@@ -344,7 +345,7 @@ impl Fleet {
     /// Waits until every running replica is a voter or the leader, and every running node is ready.
     pub async fn wait_ready(&self) -> Result<()> {
         let running = self.running_replicas().await?;
-        until("every replica votes", STARTS_WITHIN, || async {
+        until("every replica is a voter", STARTS_WITHIN, || async {
             let Some(leader) = self.known_leader().await? else { return Ok(None) };
             let Ok(status) = self.status(leader).await else { return Ok(None) };
             let votes = |n: &usize| {
@@ -388,7 +389,7 @@ impl Fleet {
     /// Fails if the digests differ. No changes may be in progress.
     pub async fn agreed(&self, limit: Duration) -> Result<(u64, Vec<u8>)> {
         let running = self.running_replicas().await?;
-        let last = until("all replicas stand at one revision", limit, || async {
+        let last = until("all replicas are at the same revision", limit, || async {
             let answers = join_all(running.iter().map(|n| self.status(*n))).await;
             let Ok(all) = answers.into_iter().collect::<Result<Vec<_>, _>>() else { return Ok(None) };
             let together = all.iter().all(|status| status.revision == all[0].revision);
@@ -483,7 +484,7 @@ fn flag(kind: ListenerKind) -> (&'static str, u16) {
 /// Waits for the first administrator's bundle, and writes one that names every replica.
 async fn found(replicas: &[Replica], brokers: &[Broker], folder: &Path) -> Result<Access> {
     let first = replicas[0].data.join("administrator.toml");
-    until("the first replica founds the cluster", STARTS_WITHIN, || async {
+    until("the first replica bootstraps the cluster", STARTS_WITHIN, || async {
         // Once this file exists, the directory is complete, including the bundle.
         Ok(replicas[0].data.join("node.toml").is_file().then_some(()))
     })

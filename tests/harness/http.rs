@@ -22,7 +22,7 @@ pub async fn get(address: SocketAddr, path: &str) -> Result<(u16, String)> {
     };
     let what = || format!("http://{address}{path}");
     let answer = timeout(ANSWERS_WITHIN, exchange).await.with_context(what)?.with_context(what)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("the answer has a head and a body")?;
+    let (head, body) = answer.split_once("\r\n\r\n").context("the response has no end of headers")?;
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
     Ok((code.with_context(|| format!("no status code in {head:?}"))?, body.to_owned()))
 }

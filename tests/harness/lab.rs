@@ -17,7 +17,7 @@ const LISTENERS: [ListenerKind; 4] =
 /// The topic pattern that carries the token of a client without other credentials, on the extra listeners.
 const TOPIC_TOKEN: &str = "kp1/+/+/{token}/#";
 
-/// A cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`Access`].
+/// A cluster with one authority, `factory`, in the tenant `default`. Dereferences to [`ClusterAccess`].
 pub struct Lab {
     /// The replicas and brokers.
     pub cluster: Cluster,
@@ -63,7 +63,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Starts the cluster stored in the subdirectory `data` of `folder`, or a new one.
+    /// Starts the cluster stored in the subdirectory `data` of `directory`, or a new one.
     pub async fn open(folder: TempDir, replicas: usize, brokers: usize) -> Result<Lab> {
         let data = folder.path().join("data");
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -96,21 +96,21 @@ impl Lab {
 
     /// The REST address of replica `n`.
     pub fn rest(&self, n: usize) -> Result<SocketAddr> {
-        self.cluster.replica(n)?.web_address().context("every replica of a lab serves REST")
+        self.cluster.replica(n)?.web_address().context("the replica does not serve REST")
     }
 
     /// The address of broker `n`'s TLS listener that accepts tokens in topics matching [`TOPIC_TOKEN`].
     pub fn topic_token_address(&self, n: usize) -> Result<SocketAddr> {
         let addresses = self.cluster.broker(n)?.addresses();
         let found = addresses.iter().rfind(|(served, _)| *served == ListenerKind::Tls);
-        found.map(|(_, address)| *address).context("there is a last one")
+        found.map(|(_, address)| *address).context("the broker has no TLS listener")
     }
 
-    /// Like [`Lab::topic_token_address`], with `topic_token_required`.
+    /// Like [`Self::topic_token_address`], for the listener with `topic_token_required`.
     pub fn required_topic_token_address(&self, n: usize) -> Result<SocketAddr> {
         let addresses = self.cluster.broker(n)?.addresses();
         let found = addresses.iter().rev().filter(|(served, _)| *served == ListenerKind::Tls).nth(1);
-        found.map(|(_, address)| *address).context("a lab has that listener")
+        found.map(|(_, address)| *address).context("the broker has no listener that requires a token")
     }
 
     /// Stops all replicas and brokers, and restarts them from their directories.

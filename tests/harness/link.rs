@@ -18,7 +18,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::transports::{self, Wire};
 
-/// Small, so that a client that does not read is soon noticed by the broker.
+/// Small, so that the broker soon notices a client that does not read.
 const RECEIVE_BUFFER: u32 = 16 * 1024;
 const PACKET_MAX: u32 = 1024 * 1024;
 /// Time limit for the broker to accept a write, even under heavy load.
@@ -56,7 +56,7 @@ impl Link {
         let stream = match route {
             Route::Tcp(address) => Stream::Tcp(Link::connect(address).await?),
             Route::Tls(address, config) => {
-                let name = ServerName::try_from("localhost").expect("localhost is a name");
+                let name = ServerName::try_from("localhost").expect("localhost is a valid server name");
                 let connector = TlsConnector::from(Arc::clone(config));
                 Stream::Tls(Box::new(connector.connect(name, Link::connect(address).await?).await?))
             }

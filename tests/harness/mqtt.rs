@@ -35,7 +35,7 @@ impl Clone for Leaf {
     }
 }
 
-/// A TLS configuration. Clients that share one share its session tickets.
+/// Builds a TLS configuration. Clients that share a configuration also share its session tickets.
 pub fn tls(
     root: &CertificateDer<'static>,
     leaf: Option<&Leaf>,
@@ -144,7 +144,7 @@ impl Client {
 pub async fn secure(address: SocketAddr, config: Arc<ClientConfig>) -> std::io::Result<TlsStream<TcpStream>> {
     let tcp = TcpStream::connect(address).await?;
     tcp.set_nodelay(true)?;
-    let name = ServerName::try_from("localhost").expect("localhost is a name");
+    let name = ServerName::try_from("localhost").expect("localhost is a valid server name");
     TlsConnector::from(config).connect(name, tcp).await
 }
 
@@ -161,7 +161,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             let packet = client.read().await?;
             Ok::<_, std::io::Error>((client, packet))
         };
-        match tokio::time::timeout(ANSWERS_WITHIN, attempt).await.context("no CONNACK, no refusal")? {
+        match tokio::time::timeout(ANSWERS_WITHIN, attempt).await.context("timed out waiting for CONNACK")? {
             Err(error) => Ok(Err(Refused::Tls(error.to_string()))),
             Ok((_, None)) => Ok(Err(Refused::Tls("end of stream before CONNACK".to_owned()))),
             Ok((client, Some(Packet::ConnAck(ack)))) => Ok(match ack.reason {
@@ -213,14 +213,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Receives the next packet. Fails on timeout or at end of stream.
     pub async fn receive(&mut self) -> Result<Packet> {
-        let packet = tokio::time::timeout(ANSWERS_WITHIN, self.read()).await.context("no packet came")??;
+        let packet = tokio::time::timeout(ANSWERS_WITHIN, self.read()).await.context("no packet arrived")??;
         packet.context("the stream ended")
     }
 
     /// The next packet, or `None` if the broker ends the session, by a reset or otherwise.
     pub async fn receive_or_end(&mut self) -> Result<Option<Packet>> {
         let read = tokio::time::timeout(ANSWERS_WITHIN, self.read()).await;
-        Ok(read.context("neither a packet nor the end came")?.unwrap_or(None))
+        Ok(read.context("timed out waiting for a packet or end of stream")?.unwrap_or(None))
     }
 
     /// Receives and acknowledges the next message, skipping other packets.

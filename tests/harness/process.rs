@@ -36,7 +36,7 @@ pub async fn run_with(command: &mut Command) -> Result<Done> {
     let output =
         tokio::time::timeout(ANSWERS_WITHIN, command.stdin(Stdio::null()).kill_on_drop(true).output())
             .await
-            .with_context(|| format!("{command:?} did not end within {ANSWERS_WITHIN:?}"))?
+            .with_context(|| format!("{command:?} did not exit within {ANSWERS_WITHIN:?}"))?
             .with_context(|| format!("{command:?} did not start"))?;
     Ok(Done {
         code: output.status.code().unwrap_or(-1),
@@ -48,7 +48,7 @@ pub async fn run_with(command: &mut Command) -> Result<Done> {
 /// The path of a Revoq binary, which `tests/run` builds along with the tests.
 pub fn binary(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let folder = test.ancestors().nth(2).context("tests are built below target/<profile>/deps")?;
+    let folder = test.ancestors().nth(2).context("the test binary is not in target/<profile>/deps")?;
     let binary = folder.join(name);
     if !binary.is_file() {
         bail!("{} is not built: run tests/run, or cargo build --workspace --bins", binary.display());
@@ -60,7 +60,7 @@ pub fn binary(name: &str) -> Result<PathBuf> {
 fn installed(file: &str) -> Result<PathBuf> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../target").join(file);
     if !path.is_file() {
-        bail!("{} is not there: run tests/run", path.display());
+        bail!("{} is missing: run tests/run", path.display());
     }
     Ok(path)
 }
@@ -100,7 +100,7 @@ impl Talker {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("{command:?} did not start"))?;
-        let out = child.stdout.take().context("its output is piped")?;
+        let out = child.stdout.take().context("standard output is not piped")?;
         Ok(Talker { child, lines: BufReader::new(out).lines(), heard: Vec::new() })
     }
 
@@ -113,12 +113,12 @@ impl Talker {
                     return Ok(line);
                 }
             }
-            bail!("it ended without saying {text:?}")
+            bail!("the program exited without printing {text:?}")
         };
         let result = tokio::time::timeout(limit, listen).await;
         result
-            .unwrap_or_else(|_| bail!("{text:?} was not heard within {limit:?}"))
-            .with_context(|| format!("heard: {:#?}", self.heard))
+            .unwrap_or_else(|_| bail!("{text:?} was not printed within {limit:?}"))
+            .with_context(|| format!("output so far: {:#?}", self.heard))
     }
 
     /// All lines read so far.
@@ -128,7 +128,7 @@ impl Talker {
 
     /// Waits for the program to exit, and returns its exit code.
     pub async fn end(mut self, limit: Duration) -> Result<i32> {
-        let status = tokio::time::timeout(limit, self.child.wait()).await.context("it did not end")??;
+        let status = tokio::time::timeout(limit, self.child.wait()).await.context("no exit in time")??;
         Ok(status.code().unwrap_or(-1))
     }
 }

@@ -49,7 +49,7 @@ impl Raw {
         Raw { stream, version, received, ahead, transcript, next_id, settle: None }
     }
 
-    /// Makes [`Raw::quiet`] wait for `settle` first, for tests with publishers on other nodes.
+    /// Makes [`Self::quiet`] wait for `settle` first, for tests with publishers on other nodes.
     pub fn settling(
         self,
         settle: impl Fn() -> BoxFuture<'static, Result<()>> + Send + Sync + 'static,
@@ -111,11 +111,11 @@ impl Raw {
                 Ok(Some(frame))
             }
             Ok(Ok(None)) => {
-                self.transcript.push("received the end".to_owned());
+                self.transcript.push("received end of stream".to_owned());
                 Ok(None)
             }
             Ok(Err(error)) => Err(self.failed(&format!("{error:#}"))),
-            Err(_) => Err(self.failed("neither a packet nor the end came")),
+            Err(_) => Err(self.failed("timed out waiting for a packet or end of stream")),
         }
     }
 
@@ -175,7 +175,7 @@ impl Raw {
     pub async fn ended(mut self) -> Result<()> {
         match self.frame().await? {
             None => Ok(()),
-            Some(_) => Err(self.failed("the end was expected")),
+            Some(_) => Err(self.failed("end of stream was expected")),
         }
     }
 
@@ -185,7 +185,7 @@ impl Raw {
             match self.packet().await? {
                 Packet::Disconnect(packet) if packet.reason == reason => {
                     // [MQTT-3.14.2-2]
-                    ensure!(packet.session_expiry_s.is_none(), self.failed("a session expiry from a server"));
+                    ensure!(packet.session_expiry_s.is_none(), self.failed("unexpected session expiry"));
                 }
                 _ => return Err(self.failed(&format!("DISCONNECT {:#04x} was expected", reason.code()))),
             }
@@ -276,7 +276,7 @@ impl Raw {
         else {
             return Err(self.failed("PUBACK or PUBREC was expected"));
         };
-        ensure!(ack.packet_id == id && !ack.reason.is_error(), self.failed("refused, or of another"));
+        ensure!(ack.packet_id == id && !ack.reason.is_error(), self.failed("negative or mismatched ack"));
         if qos == QoS::AtLeastOnce {
             return Ok(());
         }

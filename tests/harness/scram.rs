@@ -79,7 +79,7 @@ impl Challenge {
     /// Parses the server-first message.
     pub fn parse(message: &[u8]) -> Result<Challenge> {
         let mut parts = std::str::from_utf8(message)?.splitn(3, ',');
-        let mut part = |name: &str| parts.next().and_then(|part| part.strip_prefix(name)).context("a part");
+        let mut part = |name: &str| parts.next().and_then(|part| part.strip_prefix(name)).context("bad part");
         Ok(Challenge {
             nonce: part("r=")?.to_owned(),
             salt: STANDARD.decode(part("s=")?)?,
@@ -104,7 +104,7 @@ impl Scram {
     /// Returns the client-final message and the expected server signature.
     pub fn last(&self, message: &[u8]) -> Result<(Bytes, Bytes)> {
         let challenge = Challenge::parse(message)?;
-        let own = self.bare.split_once(",r=").context("the nonce")?.1;
+        let own = self.bare.split_once(",r=").context("no client nonce")?.1;
         ensure!(challenge.nonce.len() > own.len() && challenge.nonce.starts_with(own), "{challenge:?}");
         let salted = salted(&self.password, &challenge.salt, challenge.iterations)?;
         let client_key = hmac(&salted, b"Client Key");
@@ -163,7 +163,7 @@ pub async fn log_in(raw: &mut Raw, packet: Connect, scram: &Scram) -> Result<Con
     let Packet::ConnAck(ack) = raw.packet().await? else { bail!(raw.failed("CONNACK was expected")) };
     let expected = Authentication { method: METHOD.parse()?, data: Some(signature) };
     if !ack.reason.is_error() && ack.properties.authentication.as_ref() != Some(&expected) {
-        bail!(raw.failed("the server does not prove that it knows the password"));
+        bail!(raw.failed("the server signature is missing or wrong"));
     }
     Ok(ack)
 }
@@ -175,6 +175,6 @@ pub async fn log_in_again(raw: &mut Raw, scram: &Scram) -> Result<()> {
     let (last, signature) = scram.last(&challenge)?;
     raw.send_packet(&auth(ReasonCode::ContinueAuthentication, METHOD, last)).await?;
     let told = expect_auth(raw, ReasonCode::Success).await?;
-    ensure!(told == signature, raw.failed("the server does not prove that it knows the password"));
+    ensure!(told == signature, raw.failed("the server signature is missing or wrong"));
     Ok(())
 }

@@ -13,7 +13,7 @@ pub fn now_ms() -> Result<u64> {
     Ok(u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?)
 }
 
-/// Polls `look` until it returns a value, or fails with `what` after `limit`.
+/// Calls `poll` until it returns a value, or fails with `what` after `limit`.
 pub async fn until<T, F, L>(what: &str, limit: Duration, mut look: L) -> Result<T>
 where
     F: Future<Output = Result<Option<T>>>,
@@ -25,7 +25,7 @@ where
             return Ok(value);
         }
         if Instant::now() > end {
-            bail!("not within {limit:?}: {what}");
+            bail!("timed out after {limit:?} waiting for: {what}");
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }

@@ -1,4 +1,4 @@
-//! Administrators: they change states through any replica, wait for fences, and read.
+//! Simulated administrators, which change states through any replica, wait for fences and read states.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,21 +20,21 @@ use tonic::{Code, Status};
 use super::devices::connect;
 use super::scene::{BROKERS, Credential, REPLICAS, Scene};
 
-/// An administrator does not wait longer for one answer.
+/// The timeout for one request.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(4);
-/// Nor for a fence: beyond lease and grace, and an election.
+/// The timeout for a fence: longer than the lease, the grace period and an election together.
 const FENCED_WITHIN: Duration = Duration::from_secs(10);
-/// Between two operations, milliseconds.
+/// The pause between two operations, in milliseconds.
 const THINKS: std::ops::Range<u64> = 5..80;
-/// After an answer that nobody leads, milliseconds.
+/// The pause after a request that had no effect, such as during an election, in milliseconds.
 const RETRIES: std::ops::Range<u64> = 20..200;
 
-/// Somebody who works with the control plane: one operation after the other.
+/// A client of the control plane that runs one operation at a time.
 pub(super) struct Administrator {
     pub(super) scene: Arc<Scene>,
     pub(super) process: u32,
     pub(super) random: SmallRng,
-    /// To each replica.
+    /// One channel per replica.
     channels: Vec<Channel>,
 }
 
@@ -48,7 +48,7 @@ impl Administrator {
         self.channels[self.random.random_range(0..REPLICAS)].clone()
     }
 
-    /// Changes, until the workload ends.
+    /// Changes random credentials until the workload ends.
     pub(super) async fn change_states(mut self) {
         while self.scene.goes_on() {
             let credential = self.scene.pick(&mut self.random);
@@ -58,7 +58,7 @@ impl Administrator {
         }
     }
 
-    /// Changes of what has sessions, and waits for each fence, until the workload ends.
+    /// Changes credentials that have sessions, and waits for each fence, until the workload ends.
     pub(super) async fn fence_off(mut self) {
         while self.scene.goes_on() {
             let credential = self.scene.pick_like(&mut self.random, Credential::is_connected);
@@ -74,13 +74,14 @@ impl Administrator {
         }
     }
 
-    /// Tries whether the fence was right: its sessions, and new ones at every broker.
+    /// Tests a completed fence, on the credential's existing sessions and with a new connection to every
+    /// broker.
     async fn probe(&self, credential: &Credential) {
         credential.fenced.notify_waiters();
         join_all((0..BROKERS).map(|broker| connect(&self.scene, self.process, credential, broker))).await;
     }
 
-    /// Reads, until the workload ends.
+    /// Reads random credentials until the workload ends.
     pub(super) async fn read_states(mut self) {
         while self.scene.goes_on() {
             let credential = self.scene.pick(&mut self.random);
@@ -126,7 +127,7 @@ impl Administrator {
         outcome
     }
 
-    /// Whether it is complete.
+    /// Waits for the fence, and returns whether it completed.
     async fn fence(&mut self, credential: &Credential, revision: u64) -> bool {
         let client = CredentialsClient::new(self.channel());
         let number = self.scene.recorder.ask(self.process, credential.number, Action::Fence { revision });
@@ -151,7 +152,7 @@ impl Administrator {
     }
 }
 
-/// Mostly one that the state allows; rarely one that is for ever.
+/// Picks a change: usually one that the last known state allows, and rarely a permanent one.
 pub(super) fn choose(credential: &Credential, random: &mut SmallRng) -> Change {
     let fits = match *credential.seen.lock() {
         State::Suspended => Change::Reactivate,
@@ -166,7 +167,7 @@ pub(super) fn choose(credential: &Credential, random: &mut SmallRng) -> Change {
     }
 }
 
-/// How the audit log names an operation.
+/// The comment that identifies an operation in the audit log.
 pub(super) fn comment(number: usize) -> String {
     format!("operation {number}")
 }
@@ -194,7 +195,7 @@ fn selector(credential: &Credential) -> v1::Selector {
     v1::Selector { selector: Some(v1::selector::Selector::CertificateId(id)) }
 }
 
-/// What a change came to that was not made.
+/// Classifies the error of a failed change.
 fn refusal(status: &Status) -> Outcome {
     match status.code() {
         Code::FailedPrecondition => {
@@ -205,13 +206,13 @@ fn refusal(status: &Status) -> Outcome {
     }
 }
 
-/// The state that a refusal tells: "certificate … is suspended and cannot become suspended".
+/// Extracts the state from an error such as "certificate … is suspended and cannot become suspended".
 pub(super) fn refused_as(text: &str) -> Option<State> {
     let (before, _) = text.split_once(" and cannot become ")?;
     named(before.rsplit(' ').next()?)
 }
 
-/// A state by the name that people read.
+/// Parses the display name of a state.
 pub(super) fn named(text: &str) -> Option<State> {
     Some(match text {
         "inactive" => State::Inactive,
@@ -223,7 +224,7 @@ pub(super) fn named(text: &str) -> Option<State> {
     })
 }
 
-/// A fence to its end; `None` where it is cut off.
+/// Follows a fence until it completes. Returns `None` if the stream breaks first.
 async fn follow(mut client: CredentialsClient<Channel>, revision: u64) -> Option<Outcome> {
     let mut updates = client.fence(v1::FenceRequest { revision }).await.ok()?.into_inner();
     while let Some(update) = updates.message().await.ok()? {
@@ -247,13 +248,13 @@ fn complete<'a>(nodes: impl Iterator<Item = (&'a str, v1::FenceState)>) -> Outco
     Outcome::Complete { fenced, unconfirmed }
 }
 
-/// A broker by its name, `broker-1`.
+/// Parses a broker name such as `broker-1`.
 pub(super) fn broker(name: &str) -> Option<Brokers> {
     let number: u16 = name.strip_prefix("broker-")?.parse().ok()?;
     Some(Brokers::one(number.checked_sub(1)?))
 }
 
-/// Reads the state and the revision at which it is read. What is deleted is in no list.
+/// Reads the state and the revision of the read. Deleted certificates are not listed.
 async fn list(mut client: CertificatesClient<Channel>, credential: &Credential) -> Result<Outcome, Status> {
     let request = v1::ListCertificatesRequest {
         tenant: TENANT.into(),

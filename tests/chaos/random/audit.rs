@@ -1,4 +1,4 @@
-//! The audit log of the cluster, as the history check reads it.
+//! Converts the cluster's audit log into the input of the history checker.
 
 use anyhow::{Context, Result, bail};
 use revoq_proto::v1;
@@ -10,7 +10,7 @@ use super::scene::Scene;
 
 const PAGE: u32 = 1_000;
 
-/// Every entry about a certificate of the history that took effect.
+/// Returns every entry for an event that took effect on one of the workload's certificates.
 pub(super) async fn log(scene: &Scene, replica: usize) -> Result<Vec<Entry>> {
     let mut client = AuditClient::new(scene.fleet.channel(replica)?);
     let mut log = Vec::new();
@@ -33,7 +33,7 @@ pub(super) async fn log(scene: &Scene, replica: usize) -> Result<Vec<Entry>> {
     }
 }
 
-/// `None` where the line is not about one of our certificates, or a refusal.
+/// Returns `None` for rejected requests, and for entries that are not about the workload's certificates.
 fn entry(scene: &Scene, line: &v1::AuditEntry) -> Result<Option<Entry>> {
     let event = match &*line.action {
         "issue" => Event::Issued,
@@ -57,5 +57,5 @@ fn entry(scene: &Scene, line: &v1::AuditEntry) -> Result<Option<Entry>> {
 }
 
 fn state(text: &str) -> Result<State> {
-    named(text).with_context(|| format!("{text:?} is no state"))
+    named(text).with_context(|| format!("unknown state {text:?}"))
 }

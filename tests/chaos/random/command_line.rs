@@ -1,4 +1,4 @@
-//! An administrator at the command line: `revoqctl certificate … --wait`, taken at its exit code.
+//! A simulated administrator that runs `revoqctl certificate … --wait` and trusts its exit code.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use serde_json::Value;
 use super::administrators::{after, broker, choose, comment, refused_as};
 use super::scene::{Credential, Scene};
 
-/// Between two commands, milliseconds.
+/// The pause between two commands, in milliseconds.
 const THINKS: std::ops::Range<u64> = 100..600;
 
-/// Changes and waits for their fences, until the workload ends.
+/// Changes random credentials, and waits for each fence, until the workload ends.
 pub(super) async fn change_states(scene: Arc<Scene>, process: u32, mut random: SmallRng) {
     while scene.goes_on() {
         let credential = scene.pick(&mut random);
@@ -37,7 +37,7 @@ async fn one(scene: &Scene, process: u32, credential: &Credential, random: &mut 
     scene.recorder.answer(number, outcome);
     match outcome {
         Outcome::Done { revision } => {
-            // It was asked for earlier, within the command; what it promises begins with the answer.
+            // The command requested the fence earlier, but the guarantee only starts with the response.
             let fence = scene.recorder.ask(process, credential.number, Action::Fence { revision });
             scene.recorder.answer(fence, fenced);
             *credential.seen.lock() = after(change);
@@ -47,7 +47,7 @@ async fn one(scene: &Scene, process: u32, credential: &Credential, random: &mut 
     }
 }
 
-/// What the exit code means for the change, and for the fence of its revision.
+/// Maps the exit code to the outcomes of the change and of its fence.
 fn told(done: &Done) -> (Outcome, Outcome) {
     let json: Value = serde_json::from_str(&done.out).unwrap_or_default();
     match (done.code, json["revision"].as_u64()) {
@@ -64,7 +64,7 @@ fn told(done: &Done) -> (Outcome, Outcome) {
     }
 }
 
-/// Exit code 0 says that it is effective everywhere; which nodes are fenced is for the figures.
+/// Exit code 0 means that the change is effective everywhere. Fenced nodes are recorded only for statistics.
 fn complete(nodes: &Value) -> Outcome {
     let fenced = nodes.as_array().into_iter().flatten().filter(|node| node["state"] == "fenced");
     let fenced =

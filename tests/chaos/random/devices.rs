@@ -1,4 +1,5 @@
-//! Devices that connect anywhere and publish, and an observer on each broker that sees what passes.
+//! Simulated devices that connect to any broker and publish, and an observer on each broker that records
+//! deliveries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,20 +17,21 @@ use tokio::time::timeout;
 
 use super::scene::{BROKERS, Credential, Scene};
 
-/// A device does not wait longer for CONNACK.
+/// The timeout for CONNACK.
 const CONNECTS_WITHIN: Duration = Duration::from_secs(4);
-/// A device that hears nothing for so long gives its session up: longer than lease and grace.
+/// A device abandons its session after receiving nothing for this long. It exceeds the lease plus grace
+/// period.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
-/// It publishes again when nothing has come for so long, milliseconds: also into a broker that stands still.
+/// The interval between publishes, in milliseconds. A device keeps publishing even if the broker is paused.
 const PUBLISHES: std::ops::Range<u64> = 30..400;
-/// How long a session is wanted, milliseconds.
+/// The intended duration of a session, in milliseconds.
 const STAYS: std::ops::Range<u64> = 50..6_000;
-/// Between two sessions, milliseconds.
+/// The pause between two sessions, in milliseconds.
 const LEAVES: std::ops::Range<u64> = 20..400;
-/// Between two attempts of an observer.
+/// The pause before an observer reconnects.
 const OBSERVES_AGAIN: Duration = Duration::from_millis(100);
 
-/// Connects, publishes and leaves, until the workload ends.
+/// Connects, publishes and disconnects repeatedly, until the workload ends.
 pub(super) async fn roam(scene: Arc<Scene>, process: u32, mut random: SmallRng) {
     while scene.goes_on() {
         let strict = random.random_bool(0.8);
@@ -47,12 +49,12 @@ pub(super) async fn roam(scene: Arc<Scene>, process: u32, mut random: SmallRng) 
     }
 }
 
-/// A broker as the history numbers it.
+/// Converts a broker's index to its number in the history.
 fn number(broker: usize) -> u16 {
     u16::try_from(broker).expect("a few brokers")
 }
 
-/// Tries to be let in; the session, if it is.
+/// Records a connection attempt, and returns the client if it was accepted.
 pub(super) async fn connect(
     scene: &Scene,
     process: u32,
@@ -72,7 +74,7 @@ pub(super) async fn connect(
     client
 }
 
-/// A connection that just breaks may have been let in before it broke.
+/// Classifies a rejection. A connection that breaks without an alert may have been accepted first.
 fn kept_out(refused: &Refused) -> Outcome {
     match refused {
         Refused::ConnAck(_) => Outcome::Denied,
@@ -81,7 +83,7 @@ fn kept_out(refused: &Refused) -> Outcome {
     }
 }
 
-/// Who has a session where.
+/// Identifies a session in the history.
 #[derive(Clone, Copy)]
 struct Place {
     process: u32,
@@ -93,12 +95,13 @@ struct Session<'a> {
     scene: &'a Scene,
     place: Place,
     client: Client,
-    /// Publishes without their acknowledgement; of a sign of life, without an identifier.
+    /// The operations that await a response, each with its packet identifier, or `None` for a ping.
     waiting: VecDeque<(Option<PacketId>, usize)>,
 }
 
 impl Session<'_> {
-    /// Publishes until it is wanted no longer or ended, and at once when it should have been ended.
+    /// Publishes until the session's time is up or the broker ends it. Sends immediately when a fence
+    /// completes.
     async fn live(mut self, fenced: &Notify, random: &mut SmallRng) {
         let leaves = Instant::now() + Duration::from_millis(random.random_range(STAYS));
         let mut heard = Instant::now();
@@ -128,7 +131,7 @@ impl Session<'_> {
         }
     }
 
-    /// Publishes its own number, or asks for a sign of life.
+    /// Sends PINGREQ, or publishes a message that holds its own operation number.
     async fn send(&mut self, sign_of_life: bool) -> Result<()> {
         let Place { process, credential, broker } = self.place;
         let recorder = &self.scene.recorder;
@@ -145,7 +148,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// An acknowledgement is for the first that waits for it.
+    /// Matches a response to the oldest operation that awaits it.
     fn hear(&mut self, packet: &Packet) {
         let id = match packet {
             Packet::PubAck(ack) if (ack.reason as u8) < 0x80 => Some(ack.packet_id),
@@ -159,7 +162,7 @@ impl Session<'_> {
         }
     }
 
-    /// The broker has ended it: what waits will not be answered.
+    /// Records all pending operations as denied, because the broker has ended the session.
     fn end(self) {
         for (_, number) in self.waiting {
             self.scene.recorder.answer(number, Outcome::Denied);
@@ -167,7 +170,7 @@ impl Session<'_> {
     }
 }
 
-/// Listens at one broker to what all devices publish, until the workload ends.
+/// Records every device message that one broker delivers, until the workload ends.
 pub(super) async fn observe(scene: Arc<Scene>, broker: usize, device: Device) {
     while scene.goes_on() {
         tokio::select! {

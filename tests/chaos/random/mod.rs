@@ -1,8 +1,8 @@
-//! Random faults against a working cluster, and the history check over everything that was answered meanwhile: no
-//! acknowledged change is lost, and `--wait` never lies.
+//! Injects random faults into a cluster under load, and checks the history of all responses. No acknowledged
+//! change may be lost, and every guarantee that `--wait` reports must hold.
 //!
-//! 45 seconds; half an hour where `REVOQ_LONG` is set. `REVOQ_CHAOS_SECONDS` sets the time, `REVOQ_CHAOS_SEED` the seed
-//! from which faults and work are drawn. The seed decides what is tried, not how the threads of many processes run.
+//! The test runs for 45 seconds, or 30 minutes with `REVOQ_LONG`. `REVOQ_CHAOS_SECONDS` overrides the
+//! duration. `REVOQ_CHAOS_SEED` reproduces the faults and the workload, but not thread scheduling.
 
 mod administrators;
 mod audit;
@@ -31,9 +31,9 @@ const FENCERS: u32 = 8;
 const READERS: u32 = 4;
 const COMMAND_LINES: u32 = 2;
 const DEVICES: u32 = 20;
-/// After the last fault everything works on for a moment.
+/// How long the workload continues after the last fault.
 const CALM_AT_THE_END: Duration = Duration::from_secs(3);
-/// What is under way then ends within this: each operation has a limit of its own.
+/// Time limit for the operations in flight to finish afterwards. Each has its own timeout.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
 fn from_environment(name: &str, otherwise: u64) -> Result<u64> {
@@ -43,12 +43,12 @@ fn from_environment(name: &str, otherwise: u64) -> Result<u64> {
     }
 }
 
-/// The random numbers of one worker.
+/// Returns the random number generator of one worker.
 fn random(seed: u64, worker: u32) -> SmallRng {
     SmallRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(u64::from(worker)))
 }
 
-/// Everybody who works, each under a number of its own from 1 on.
+/// Spawns all workers, numbered from 1.
 async fn work(scene: &Arc<Scene>, seed: u64) -> Result<JoinSet<()>> {
     let mut workers = JoinSet::new();
     let mut process = 0;
@@ -81,7 +81,7 @@ async fn work(scene: &Arc<Scene>, seed: u64) -> Result<JoinSet<()>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_answer_lies_under_random_faults() -> Result<()> {
+async fn every_response_is_truthful_under_random_faults() -> Result<()> {
     let seconds = from_environment("REVOQ_CHAOS_SECONDS", if long() { 30 * 60 } else { 45 })?;
     let seed = from_environment("REVOQ_CHAOS_SEED", 1)?;
     eprintln!("seed {seed}, {seconds} s");
@@ -100,7 +100,7 @@ async fn no_answer_lies_under_random_faults() -> Result<()> {
         while workers.join_next().await.transpose()?.is_some() {}
         anyhow::Ok(())
     };
-    tokio::time::timeout(ENDS_WITHIN, ended).await.context("the workload does not end")??;
+    tokio::time::timeout(ENDS_WITHIN, ended).await.context("the workload did not stop")??;
     let leaders = leaders.await?;
     let (control_plane, broker_nodes) = faults?;
     let verdict = verdict::reach(&scene).await?;

@@ -1,4 +1,4 @@
-//! The cluster, its credentials, and who works with them.
+//! The cluster and credentials that the workers share.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,28 +21,28 @@ use crate::support::{GRACE, LEASE};
 
 pub(super) const REPLICAS: usize = 3;
 pub(super) const BROKERS: usize = 3;
-/// Credentials in use at a time. What is revoked is replaced by a new one.
+/// The number of credentials in use at a time. Revoked and deleted ones are replaced.
 const SLOTS: usize = 48;
-/// Of these, the first few are chosen more often, so that administrators meet.
+/// The first few slots are picked more often, so that administrators contend for them.
 const HOT: usize = 6;
-/// How often one of some kind is looked for.
+/// The maximum number of attempts to pick a credential that matches a predicate.
 const PICKS_MAX: usize = 10;
-/// Clocks are read in milliseconds.
+/// Tolerance for clocks that are read with millisecond resolution.
 const READING: Duration = Duration::from_millis(5);
-/// One replica answers within this, or the next one is asked.
+/// The timeout for issuing a certificate through one replica.
 const ISSUED_WITHIN: Duration = Duration::from_secs(5);
 
-/// A certificate, under its number in the history.
+/// A certificate and its number in the history.
 pub(super) struct Credential {
     pub(super) number: u32,
     pub(super) device: Device,
-    /// Shared by all its connections, and with it the session tickets.
+    /// Shared by all of the credential's connections, which therefore also share session tickets.
     pub(super) tls: Arc<ClientConfig>,
-    /// As an administrator last saw it: a guess, so that most changes are legal.
+    /// The state that an administrator last saw. It is only a hint, used to make most changes legal.
     pub(super) seen: Mutex<State>,
-    /// Sessions that are alive, as their devices know.
+    /// The number of sessions that the devices consider open.
     pub(super) sessions: AtomicU32,
-    /// A fence that promises to have ended its sessions is complete: they shall try at once.
+    /// Notified when a fence should have cut the sessions, so that they test it immediately.
     pub(super) fenced: Notify,
 }
 
@@ -52,32 +52,32 @@ impl Credential {
         Credential { number, device, tls, seen, sessions, fenced }
     }
 
-    /// As it was last seen, it is let in.
+    /// Whether the last known state allows connections.
     pub(super) fn is_welcome(&self) -> bool {
         !self.seen.lock().is_denied()
     }
 
-    /// It has a session somewhere.
+    /// Whether the credential has a session on any broker.
     pub(super) fn is_connected(&self) -> bool {
         self.sessions.load(Ordering::Relaxed) > 0
     }
 }
 
-/// Everything that the workers share.
+/// The state that all workers share.
 pub(super) struct Scene {
     pub(super) fleet: Fleet,
     pub(super) recorder: Recorder,
-    /// The workload is over.
+    /// Cancelled when the workload ends.
     pub(super) stop: CancellationToken,
     slots: Vec<Mutex<Arc<Credential>>>,
     next: AtomicU32,
-    /// The number of each certificate by its id.
+    /// Maps certificate ids to their numbers in the history.
     numbers: Mutex<HashMap<String, u32>>,
 }
 
 impl Scene {
     pub(super) async fn start() -> Result<Scene> {
-        // Snapshots and log compaction shall come into play too.
+        // Use low limits, to exercise snapshots and log compaction too.
         let replica_environment = vec![
             ("REVOQ_CONTROL_LIMITS_SNAPSHOT_LOGS", "2000"),
             ("REVOQ_CONTROL_LIMITS_CHANGES_KEPT", "1000"),
@@ -105,15 +105,16 @@ impl Scene {
         Ok(scene)
     }
 
-    /// What [`Rule::Serve`](revoq_tests::history::Rule::Serve) holds the brokers to without a fence.
+    /// The bounds that [`HistoryRule::Serve`](revoq_tests::history::HistoryRule::Serve) enforces without a
+    /// fence.
     pub(super) fn bounds() -> Bounds {
         let nanoseconds = |time: Duration| u64::try_from((time + READING).as_nanos()).expect("a few seconds");
         Bounds { admit: nanoseconds(LEASE), serve: nanoseconds(LEASE + GRACE) }
     }
 
-    /// A new credential, by replica `n`.
+    /// Issues a new credential through replica `n`.
     async fn issue(&self, n: usize) -> Result<Arc<Credential>> {
-        // Taken also where the issue fails: what is in the log after all has a number of its own then.
+        // A failed request also consumes a number, because it may still have been committed.
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let name = format!("device-{number}");
         let issued = access::issue(self.fleet.channel(n)?, TENANT, AUTHORITY, &name);
@@ -123,13 +124,13 @@ impl Scene {
         Ok(Arc::new(Credential::new(number, device, tls)))
     }
 
-    /// One of the credentials in use.
+    /// Picks a random credential.
     pub(super) fn pick(&self, random: &mut SmallRng) -> Arc<Credential> {
         let among = if random.random_bool(0.3) { HOT } else { SLOTS };
         self.slots[random.random_range(0..among)].lock().clone()
     }
 
-    /// One of the credentials in use, of that kind if there are some.
+    /// Picks a random credential, preferably one that satisfies `like`.
     pub(super) fn pick_like(
         &self,
         random: &mut SmallRng,
@@ -145,8 +146,8 @@ impl Scene {
         self.slots.iter().map(|slot| slot.lock().clone()).collect()
     }
 
-    /// Puts a new credential in the place of one that is revoked or deleted. Where it cannot be issued now, the next
-    /// one to find the old one revoked tries again.
+    /// Replaces a revoked or deleted credential. If issuing fails, the next worker that picks the old
+    /// credential tries again.
     pub(super) async fn replace(&self, old: &Arc<Credential>, replica: usize) {
         let Ok(new) = self.issue(replica).await else { return };
         let place = self.slots.iter().find(|slot| Arc::ptr_eq(&slot.lock(), old));
@@ -155,17 +156,16 @@ impl Scene {
         }
     }
 
-    /// The number of a certificate, if it is one of the history.
+    /// The number of a certificate in the history, if the workload issued it.
     pub(super) fn number(&self, id: &str) -> Option<u32> {
         self.numbers.lock().get(id).copied()
     }
 
-    /// Sleeps, or less where the workload ends.
+    /// Sleeps for `time`, or until the workload ends.
     pub(super) async fn pause(&self, time: Duration) {
         let _ = tokio::time::timeout(time, self.stop.cancelled()).await;
     }
 
-    /// Whether the workload goes on.
     pub(super) fn goes_on(&self) -> bool {
         !self.stop.is_cancelled()
     }

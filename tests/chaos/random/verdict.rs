@@ -1,4 +1,4 @@
-//! What the run comes to, when all is whole again.
+//! Checks a run once the cluster has recovered.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use tokio::time::timeout;
 use super::audit;
 use super::scene::{BROKERS, Credential, REPLICAS, Scene};
 
-/// Every credential is let in and kept out as its state says, within this.
+/// Time limit for brokers to accept or reject each credential according to its state.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
-/// All replicas stand at one revision within this.
+/// Time limit for all replicas to reach the same revision.
 const AGREES_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at who leads.
+/// The interval at which the leader is polled.
 const LOOKS: Duration = Duration::from_millis(100);
-/// Violations that are printed.
+/// The maximum number of violations printed.
 const SHOWN_MAX: usize = 20;
 
-/// Figures, and what was broken.
+/// The statistics and violations of a run.
 pub(super) struct Verdict {
     history: History,
     violations: Vec<Violation>,
@@ -46,7 +46,7 @@ impl fmt::Display for Verdict {
 
 impl Verdict {
     /// # Errors
-    /// Where anything was broken, with the records that show it.
+    /// Fails if there are violations, and shows the records that demonstrate them.
     pub(super) fn stands(&self) -> Result<()> {
         let shown = self.violations.iter().take(SHOWN_MAX);
         let shown: Vec<String> = shown.map(|found| found.show(&self.history).to_string()).collect();
@@ -55,7 +55,7 @@ impl Verdict {
     }
 }
 
-/// Waits until the cluster is whole, and checks everything.
+/// Waits until the cluster has recovered, and runs all checks.
 pub(super) async fn reach(scene: &Scene) -> Result<Verdict> {
     scene.fleet.wait_ready().await?;
     for credential in scene.in_use() {
@@ -70,7 +70,7 @@ pub(super) async fn reach(scene: &Scene) -> Result<Verdict> {
     Ok(Verdict { history, violations, revision, entries })
 }
 
-/// Every broker lets it in, or keeps it out, as its state says.
+/// Waits until every broker accepts or rejects the credential according to its state.
 async fn settles(scene: &Scene, credential: &Credential) -> Result<()> {
     let id = credential.device.certificate.id.clone();
     let selector = v1::Selector { selector: Some(v1::selector::Selector::CertificateId(id)) };
@@ -79,7 +79,7 @@ async fn settles(scene: &Scene, credential: &Credential) -> Result<()> {
     let allowed = matches!(state, v1::State::Inactive | v1::State::Active);
     for broker in 0..BROKERS {
         let what = format!(
-            "{} is {}, and treated so at broker {broker}",
+            "{} is treated as {} by broker {broker}",
             credential.device.name,
             state.as_str_name()
         );
@@ -92,7 +92,7 @@ async fn settles(scene: &Scene, credential: &Credential) -> Result<()> {
     Ok(())
 }
 
-/// Counts changes of the leader, as a majority of the replicas sees them.
+/// The number of leader changes that a majority of the replicas saw, and of Raft terms.
 pub(super) struct Leaders {
     changes: u64,
     terms: f64,
@@ -105,7 +105,7 @@ impl fmt::Display for Leaders {
 }
 
 impl Leaders {
-    /// Until the workload ends.
+    /// Counts until the workload ends.
     pub(super) fn count(scene: &Arc<Scene>) -> impl Future<Output = Result<Leaders>> + use<> {
         let scene = Arc::clone(scene);
         let counting: JoinHandle<Result<Leaders>> = tokio::spawn(async move {
@@ -124,8 +124,8 @@ impl Leaders {
     }
 }
 
-/// The highest term that a replica knows.
+/// The highest Raft term among the replicas.
 async fn term(scene: &Scene) -> Result<f64> {
     let terms = (0..REPLICAS).map(|n| scene.fleet.replica_metric(n, "revoq_control_term"));
-    join_all(terms).await.into_iter().flatten().reduce(f64::max).context("a replica tells its term")
+    join_all(terms).await.into_iter().flatten().reduce(f64::max).context("no replica reports its term")
 }

@@ -63,7 +63,7 @@ impl Feed {
         self.delivered.load(SeqCst)
     }
 
-    /// The payload that is acknowledged and not yet delivered.
+    /// The payload bytes that are acknowledged but not yet delivered.
     pub(super) fn live_bytes(&self) -> u64 {
         self.published_bytes.load(SeqCst).saturating_sub(self.delivered_bytes.load(SeqCst))
     }

@@ -1,8 +1,8 @@
 //! Routine operations under mixed load.
 //!
-//! Three feeds publish payloads from 100 B to 2 MB to a prompt, a slow and an offline consumer, while replicas are
-//! replaced and all processes are restarted in turn. With `REVOQ_LONG`, this lasts 30 minutes and the offline
-//! consumer's backlog grows to 10 GB, which needs about 45 GB of disk for the three replicas.
+//! Three feeds publish payloads from 100 B to 2 MB to a fast, a slow and an offline consumer, while replicas
+//! are replaced and all processes are restarted in turn. With `REVOQ_LONG`, this lasts 30 minutes and the
+//! offline consumer's backlog grows to 10 GB, which needs about 45 GB of disk for the three replicas.
 
 mod feed;
 mod footprint;
@@ -23,7 +23,7 @@ use feed::Feed;
 
 const REPLICAS: usize = 3;
 const BROKERS: usize = 2;
-/// The time allowed for any one step, such as a replica's catching up with the whole backlog.
+/// The time limit for any one step, such as a replica catching up with the whole backlog.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -76,7 +76,7 @@ async fn restart_replica(fleet: &Fleet, n: usize, is_replaced: bool) -> Result<(
     Ok(())
 }
 
-/// Like [`fence`], and repeats the request during an election, as `revoqctl` does.
+/// Like [`fence`], but retries during an election, as `revoqctl` does.
 async fn change(fleet: &Fleet, transition: Transition, device: &Device) -> Result<Fenced> {
     let is_unavailable = |error: &anyhow::Error| {
         error.downcast_ref::<Status>().is_some_and(|status| status.code() == Code::Unavailable)

@@ -19,7 +19,7 @@ pub(super) fn check(history: &History, replay: &Replay) -> Vec<Violation> {
     };
     let unasked = replay.operations().filter_map(unasked).chain(replay.strangers().iter().copied());
     violations.extend(unasked.map(|entry| {
-        let text = format!("{:?} at revision {} was asked for by nobody", entry.event, entry.revision);
+        let text = format!("{:?} at revision {} was never requested", entry.event, entry.revision);
         Violation::new(Rule::Effect, entry.credential, text, &[])
     }));
     violations
@@ -29,16 +29,16 @@ pub(super) fn check(history: &History, replay: &Replay) -> Vec<Violation> {
 fn kept(record: &Record, entries: &[Entry]) -> Result<(), String> {
     let revisions = || entries.iter().map(|entry| entry.revision).collect::<Vec<_>>();
     match (record.outcome, entries) {
-        (_, [_, _, ..]) => Err(format!("it took effect more than once, at revisions {:?}", revisions())),
+        (_, [_, _, ..]) => Err(format!("applied more than once, at revisions {:?}", revisions())),
         (Outcome::Done { revision }, []) => {
-            Err(format!("lost: acknowledged at revision {revision}, and not in the log"))
+            Err(format!("lost: acknowledged at revision {revision}, but not in the log"))
         }
         (Outcome::Done { revision }, [entry]) if entry.revision != revision => {
-            Err(format!("acknowledged at revision {revision}, and in the log at revision {}", entry.revision))
+            Err(format!("acknowledged at revision {revision}, but logged at revision {}", entry.revision))
         }
         (Outcome::Done { .. } | Outcome::Unknown, [entry]) => fits(record, entry),
         (_, [entry]) => {
-            Err(format!("answered that it is not made, and in the log at revision {}", entry.revision))
+            Err(format!("reported as not applied, but logged at revision {}", entry.revision))
         }
         (_, []) => Ok(()),
     }
@@ -49,7 +49,7 @@ fn fits(record: &Record, entry: &Entry) -> Result<(), String> {
     match (record.action, entry.event) {
         (Action::Change(asked), Event::Changed(made)) if asked == made && same => Ok(()),
         (_, made) => Err(format!(
-            "the log has another effect at revision {}: {made:?} of credential {}",
+            "the log has a different effect at revision {}: {made:?} of credential {}",
             entry.revision, entry.credential
         )),
     }

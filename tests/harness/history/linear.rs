@@ -28,7 +28,7 @@ type Unknown = [u32; Change::ALL.len()];
 /// The register's value, and the sorted numbers of the pending operations that have taken effect.
 type Standing = (Register, Vec<usize>);
 
-/// Points grouped by `Standing`. Within a group, no set of consumed counts dominates another.
+/// Points grouped by `LinearizationState`. Within a group, no set of consumed counts dominates another.
 #[derive(Default)]
 struct Points {
     by_standing: BTreeMap<Standing, Vec<Unknown>>,
@@ -85,10 +85,10 @@ pub(super) fn check(history: &History, of: &[usize]) -> Option<Violation> {
             Step::Responded(number) => {
                 let values: Vec<Register> = values(&points);
                 let Some(next) = respond(history, &under_way, points, number) else {
-                    return Some(violation(history, of, number, "too many operations at once to decide"));
+                    return Some(violation(history, of, number, "too many concurrent operations to decide"));
                 };
                 if next.by_standing.is_empty() {
-                    let text = format!("no order explains the last of these; before it, it was {values:?}");
+                    let text = format!("no order explains the last operation; prior values: {values:?}");
                     return Some(violation(history, of, number, text));
                 }
                 points = next;

@@ -68,7 +68,7 @@ impl Replay {
             if last.is_some_and(|(revision, also)| {
                 entry.revision < revision || entry.revision == revision && (changed || also)
             }) {
-                broken(entry, format!("revision {} comes twice or out of order", entry.revision));
+                broken(entry, format!("revision {} is duplicated or out of order", entry.revision));
             }
             last = Some((entry.revision, changed));
             match replay.follow(entry) {
@@ -98,12 +98,12 @@ impl Replay {
         values.push(Value { entry: *entry, register });
         let Entry { revision, event, .. } = entry;
         if followed.is_none() {
-            return Err(format!("{event:?} at revision {revision} cannot follow on {before:?}"));
+            return Err(format!("{event:?} at revision {revision} is not valid in state {before:?}"));
         }
         if entry.before != before.map(Register::state) || entry.after != register.state() {
             let (said, was) = (entry.before, entry.after);
             return Err(format!(
-                "{event:?} at revision {revision} says {said:?} to {was:?} and was {before:?} to {register:?}"
+                "{event:?} at revision {revision}: logged {said:?} to {was:?}, not {before:?} to {register:?}"
             ));
         }
         Ok(())

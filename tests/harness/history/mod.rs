@@ -3,17 +3,17 @@
 //!
 //! The rules:
 //!
-//! - [`Rule::Linearizable`]: for each credential, some order of its operations explains every response and
-//!   respects real time. An operation with an unknown outcome may take effect at any time after its
+//! - [`HistoryRule::Linearizable`]: for each credential, some order of its operations explains every response
+//!   and respects real time. An operation with an unknown outcome may take effect at any time after its
 //!   invocation, or never.
-//! - [`Rule::Log`]: the audit log replays: each entry's states follow from the earlier entries.
-//! - [`Rule::Effect`]: each acknowledged change is in the log at its revision with its effect. No change
-//!   appears twice, and none appears that was reported as not made.
-//! - [`Rule::Order`]: revisions respect real time: an operation that completed before another was invoked has
-//!   the lower revision.
-//! - [`Rule::Read`]: a read agrees with the replay of the log up to the revision that it names.
-//! - [`Rule::Serve`]: after a completed fence, or after the lease and grace period, a denied credential is
-//!   not served until a change that allows it again has been requested.
+//! - [`HistoryRule::Log`]: the audit log replays: each entry's states follow from the earlier entries.
+//! - [`HistoryRule::Effect`]: each acknowledged change is in the log at its revision with its effect. No
+//!   change appears twice, and none appears that was reported as not applied.
+//! - [`HistoryRule::Order`]: revisions respect real time: an operation that completed before another was
+//!   invoked has the lower revision.
+//! - [`HistoryRule::Read`]: a read agrees with the replay of the log up to the revision that it names.
+//! - [`HistoryRule::Serve`]: after a completed fence, or after the lease and grace period, a denied
+//!   credential is not served until a change that allows it again has been requested.
 //!
 //! The first rule needs only the responses. The others use the log as a witness, and so find violations that
 //! one credential's responses could hide. The check is a pure function of the history and the log.
@@ -44,7 +44,7 @@ use log::Replay;
 pub struct History {
     /// The operations, in any order. An operation's number is its index here.
     pub records: Vec<Record>,
-    /// The bounds in force, if [`Rule::Serve`] must also hold without a fence.
+    /// The bounds in force, if [`HistoryRule::Serve`] must also hold without a fence.
     pub bounds: Option<Bounds>,
 }
 
@@ -59,7 +59,7 @@ pub struct Bounds {
 
 /// A rule that a history can violate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(missing_docs, reason = "the module says what each means")]
+#[expect(missing_docs, reason = "the module documentation describes each rule")]
 pub enum Rule {
     Linearizable,
     Log,
@@ -133,7 +133,7 @@ pub fn check(history: &History, log: &[Entry]) -> Vec<Violation> {
     violations
 }
 
-/// Checks [`Rule::Linearizable`], which needs no log. Returns at most one violation per credential.
+/// Checks [`HistoryRule::Linearizable`], which needs no log. Returns at most one violation per credential.
 #[must_use]
 pub fn linearizable(history: &History) -> Vec<Violation> {
     let mut by_credential: Vec<Vec<usize>> = Vec::new();

@@ -63,7 +63,7 @@ fn known(history: &History) -> Vec<Known> {
 fn later(revision: u64, before: Option<&Known>) -> Result<(), String> {
     match before {
         Some(known) if revision <= known.revision => Err(format!(
-            "revision {revision} was asked for when revision {} had been answered already",
+            "a change got revision {revision}, although revision {} was reported before its request",
             known.revision
         )),
         _ => Ok(()),
@@ -76,7 +76,7 @@ fn agrees(record: &Record, replay: &Replay, before: Option<&Known>) -> Result<()
     let known = before.map_or(0, |known| known.revision);
     if at != 0 && (at < known || changed > at) {
         return Err(format!(
-            "read at revision {at}, a change at {changed}; revision {known} was known before"
+            "read at revision {at} with a change at {changed}; revision {known} was already known"
         ));
     }
     let revision = if at != 0 { at } else { changed };
@@ -86,12 +86,12 @@ fn agrees(record: &Record, replay: &Replay, before: Option<&Known>) -> Result<()
     let value = replay.at(record.credential, revision);
     let (since, is) = value.map_or((0, None), |value| (value.entry.revision, Some(value.register.state())));
     if is != Some(state) || changed != 0 && changed != since {
-        return Err(format!("at revision {revision} it was {is:?} since revision {since}"));
+        return Err(format!("the state at revision {revision} is {is:?}, set at revision {since}"));
     }
     let newest = replay.at(record.credential, known).map_or(0, |value| value.entry.revision);
     if at == 0 && changed < newest {
         return Err(format!(
-            "stale: it had changed at revision {newest}, and revision {known} was known before"
+            "stale read: it misses the change at revision {newest}; revision {known} was already known"
         ));
     }
     Ok(())

@@ -33,9 +33,9 @@ pub enum State {
     Inactive,
     /// In use.
     Active,
-    /// Refused until it is reactivated.
+    /// Rejected until it is reactivated.
     Suspended,
-    /// Refused permanently.
+    /// Rejected permanently.
     Revoked,
     /// Deleted.
     Gone,
@@ -68,13 +68,13 @@ impl fmt::Display for State {
 /// A change that an administrator requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {
-    /// Refuse until reactivated.
+    /// Rejects the credential until it is reactivated.
     Suspend,
-    /// Undo a suspension.
+    /// Ends a suspension.
     Reactivate,
-    /// Refuse permanently.
+    /// Rejects the credential permanently.
     Revoke,
-    /// Remove.
+    /// Removes the credential.
     Delete,
 }
 
@@ -208,7 +208,7 @@ pub struct Record {
     pub action: Action,
     /// The time of the request.
     pub invoked: Time,
-    /// The time of the response, or [`Time::NEVER`] if the outcome is unknown.
+    /// The time of the response, or [`HistoryTime::NEVER`] if the outcome is unknown.
     pub responded: Time,
     /// The response.
     pub outcome: Outcome,
@@ -249,7 +249,7 @@ impl fmt::Display for Record {
             Outcome::Unknown => f.write_str(": unknown"),
             Outcome::NotDone => f.write_str(": not done"),
             Outcome::Done { revision } => write!(f, ": done at {revision}"),
-            Outcome::Refused { state } => write!(f, ": refused, it is {state}"),
+            Outcome::Refused { state } => write!(f, ": refused in state {state}"),
             Outcome::Seen { state, changed, at } => {
                 write!(f, ": {state}, changed at {changed}, read at {at}")
             }

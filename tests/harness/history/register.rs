@@ -19,9 +19,9 @@ pub enum Register {
     Active,
     /// Suspended before its first use was known.
     SuspendedUnused,
-    /// Suspended when it was in use.
+    /// Suspended after its first use.
     SuspendedUsed,
-    /// Refused permanently.
+    /// Rejected permanently.
     Revoked,
     /// Deleted.
     Gone,

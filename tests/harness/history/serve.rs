@@ -54,7 +54,7 @@ fn denied<'a>(history: &History, replay: &'a Replay, record: &Record, floor: Flo
 
 fn violation(number: usize, record: &Record, floor: Floor, denied: &Value) -> Violation {
     let text = format!(
-        "served by a view older than revision {}, which was ruled out from {} on; it was {} since revision {}",
+        "served by a view older than revision {}, which is forbidden from {} on; {} since revision {}",
         floor.revision,
         floor.since,
         denied.register.state(),

@@ -64,7 +64,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Counts a history.
+    /// Counts the operations of a history.
     #[must_use]
     pub fn of(history: &History) -> Summary {
         let mut summary = Summary::default();

@@ -2,7 +2,7 @@
 //!
 //! With root, `ip` and `nft`, each host is a network namespace on a private switch, and faults drop packets.
 //! Otherwise all processes share the loopback interface, each connection passes through a relay, and faults
-//! act on the relayed streams: see [`proxies`]. [`Hosts::start`] chooses the mode and prints it. Set
+//! act on the relayed streams: see [`proxies`]. [`TestHosts::start`] chooses the mode and prints it. Set
 //! `REVOQ_TEST_NETWORK` to `namespaces` or `proxies` to force one.
 
 mod namespaces;
@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use namespaces::Namespaces;
 use proxies::Proxies;
 
-/// One host of a lab.
+/// One host of a test cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Host {
     /// The host of the test itself, with its devices and administrators.
@@ -61,7 +61,7 @@ enum Network {
     Proxies(Proxies),
 }
 
-/// The hosts of one lab, removed on drop.
+/// The hosts of one test cluster, removed on drop.
 pub struct Hosts {
     members: Vec<Host>,
     network: Network,
@@ -79,7 +79,7 @@ impl Hosts {
             None => match Namespaces::start(members).await {
                 Ok(namespaces) => Network::Namespaces(namespaces),
                 Err(error) => {
-                    eprintln!("no network namespaces: {error:#}");
+                    eprintln!("network namespaces are unavailable: {error:#}");
                     Network::Proxies(Proxies::default())
                 }
             },
@@ -89,7 +89,7 @@ impl Hosts {
         Ok(hosts)
     }
 
-    /// `network namespaces` or `proxies`.
+    /// Returns the network mode: `network namespaces` or `proxies`.
     pub fn kind(&self) -> &'static str {
         match &self.network {
             Network::Namespaces(_) => "network namespaces",
@@ -183,7 +183,7 @@ impl Hosts {
         change(&mut faults);
         match &self.network {
             Network::Namespaces(namespaces) => {
-                namespaces.apply(&faults).await.context("faults between hosts")
+                namespaces.apply(&faults).await.context("applying network faults")
             }
             Network::Proxies(proxies) => {
                 proxies.apply(&faults);

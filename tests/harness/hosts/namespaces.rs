@@ -1,8 +1,8 @@
 //! Hosts as network namespaces on one switch, which is a bridge in its own namespace.
 //!
-//! The lab number n determines the subnet 10.77.n.0/24, the test's interface `revoq<n>` and, with the test's
-//! PID, the namespace names `revoq-<pid>-<n>-<host>`. The interface is created first, so if two labs pick the
-//! same number, one fails at that step and tries the next.
+//! The network number n determines the subnet 10.77.n.0/24, the test's interface `revoq<n>` and, with the
+//! test's PID, the namespace names `revoq-<pid>-<n>-<host>`. The interface is created first, so if two tests
+//! pick the same number, one fails at that step and tries the next.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -31,7 +31,7 @@ const CHAINS: &str = "table inet faults {
 }
 ";
 
-/// The namespaces of one lab, removed when dropped.
+/// The namespaces of one test cluster, removed on drop.
 pub(super) struct Namespaces {
     lab: u8,
     hosts: Vec<Host>,
@@ -42,8 +42,8 @@ pub(super) struct Namespaces {
 impl Namespaces {
     /// Creates the namespaces. Fails if the privileges or tools are missing.
     pub(super) async fn start(hosts: &[Host]) -> Result<Namespaces> {
-        ensure!(hosts.len() <= HOSTS_MAX, "{} hosts are more than {HOSTS_MAX}", hosts.len());
-        ensure!(rustix::process::geteuid().is_root(), "only root can make them");
+        ensure!(hosts.len() <= HOSTS_MAX, "{} hosts exceed the limit of {HOSTS_MAX}", hosts.len());
+        ensure!(rustix::process::geteuid().is_root(), "creating namespaces requires root");
         remove_leftovers().await?;
         let namespaces =
             Namespaces { lab: take_number().await?, hosts: hosts.to_owned(), rules: Mutex::default() };
@@ -150,7 +150,7 @@ fn interface(lab: u8) -> String {
     format!("revoq{lab}")
 }
 
-/// Reserves the first free lab number by creating its interface.
+/// Reserves the first free network number by creating its interface.
 async fn take_number() -> Result<u8> {
     let start = std::process::id();
     for offset in 0..LABS_MAX {
@@ -164,7 +164,7 @@ async fn take_number() -> Result<u8> {
             Err(error) => return Err(error),
         }
     }
-    bail!("all {LABS_MAX} numbers of labs are taken: `ip link` shows by whom")
+    bail!("all {LABS_MAX} network numbers are in use: see `ip link`")
 }
 
 /// Removes the namespaces of killed tests, and any processes still running in them.
@@ -191,7 +191,7 @@ async fn feed(program: &str, arguments: &[&str], input: &str) -> Result<String> 
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn().with_context(shown)?;
-    let mut stdin = child.stdin.take().context("its input is piped")?;
+    let mut stdin = child.stdin.take().context("standard input is not piped")?;
     // A program that exits without reading its input reports the reason on standard error.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);

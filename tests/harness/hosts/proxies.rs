@@ -42,7 +42,7 @@ async fn free_port() -> Result<SocketAddr> {
     bail!("no free port in {PORTS:?} after {ATTEMPTS} attempts")
 }
 
-/// The relays of one lab, stopped on drop.
+/// The relays of one test cluster, stopped on drop.
 #[derive(Default)]
 pub(super) struct Proxies {
     shared: Arc<Shared>,
@@ -58,7 +58,7 @@ struct Shared {
 
 impl Drop for Proxies {
     fn drop(&mut self) {
-        self.relays.lock().expect("nobody panics while holding it").iter().for_each(AbortHandle::abort);
+        self.relays.lock().expect("not poisoned").iter().for_each(AbortHandle::abort);
     }
 }
 
@@ -79,12 +79,12 @@ impl Proxies {
                 while connections.try_join_next().is_some() {}
             }
         });
-        self.relays.lock().expect("nobody panics while holding it").push(serving.abort_handle());
+        self.relays.lock().expect("not poisoned").push(serving.abort_handle());
         Ok(Listener { listen, reached })
     }
 
     pub(super) fn started(&self, host: Host, pid: u32) {
-        self.shared.processes.lock().expect("nobody panics while holding it").push((pid, host));
+        self.shared.processes.lock().expect("not poisoned").push((pid, host));
     }
 
     pub(super) fn apply(&self, faults: &Faults) {
@@ -142,7 +142,7 @@ impl Shared {
     async fn open(&self, way: (Host, Host)) {
         let mut faults = self.faults.subscribe();
         let open = faults.wait_for(|faults| faults.get(&way).is_none_or(|percent| *percent < ALL));
-        // The sender is in `self`.
+        // This cannot fail, because `self` owns the sender.
         let _ = open.await;
     }
 
@@ -151,7 +151,7 @@ impl Shared {
     fn owner(&self, ends: (SocketAddr, SocketAddr)) -> Option<Host> {
         let inode = inode(ends).ok()?;
         let link = format!("socket:[{inode}]");
-        let processes = self.processes.lock().expect("nobody panics while holding it").clone();
+        let processes = self.processes.lock().expect("not poisoned").clone();
         processes.into_iter().find(|(pid, _)| holds(*pid, &link)).map(|(_, host)| host)
     }
 }

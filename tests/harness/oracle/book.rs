@@ -1,4 +1,4 @@
-//! The record against which brokers are checked: publishes, subscriptions, receipts and node failures.
+//! The ledger against which brokers are checked: publishes, subscriptions, receipts and node failures.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use super::faults::{Node, Outage};
 /// they are causally related through the broker.
 pub(super) type Moment = u64;
 
-/// A message's index in [`Book::sent`]. One client's keys ascend in the order of its PUBLISH packets.
+/// A message's index in [`DeliveryLedger::sent`]. One client's keys ascend in the order of its PUBLISH
+/// packets.
 pub(super) type Key = usize;
 
 #[derive(Default)]
@@ -166,7 +167,7 @@ impl Book {
     pub(super) fn recognise(&mut self, client: usize, topic: &Topic, payload: &[u8]) -> Option<Key> {
         let key = self.find(topic, payload);
         if key.is_none() {
-            self.fault(client, format_args!("got what nobody published: {topic}, {} bytes", payload.len()));
+            self.fault(client, format_args!("unpublished message: {topic}, {} bytes", payload.len()));
         }
         key
     }

@@ -94,7 +94,7 @@ impl Client {
         }
     }
 
-    /// Runs steps until `goes_on`, which is called after each step, returns `false`.
+    /// Runs steps until `should_continue`, which is called after each step, returns `false`.
     pub(super) async fn play(&mut self, mut goes_on: impl FnMut(usize) -> bool) -> Result<()> {
         for taken in 1.. {
             let step = self.part.steps.draw();
@@ -135,7 +135,7 @@ impl Client {
         Ok(())
     }
 
-    /// Like `enter`, but retries after tolerated errors.
+    /// Like `ensure_connected`, but retries after tolerated errors.
     pub(super) async fn arrive(&mut self) -> Result<()> {
         let deadline = Instant::now() + PERSISTS_FOR;
         while let Err(error) = self.enter().await {
@@ -173,7 +173,7 @@ impl Client {
 
     async fn excuse_until(&mut self, deadline: Instant, error: anyhow::Error) -> Result<()> {
         if Instant::now() > deadline {
-            return Err(error.context(format!("{} has tried for {PERSISTS_FOR:?}", self.client_id)));
+            return Err(error.context(format!("{} gave up after {PERSISTS_FOR:?}", self.client_id)));
         }
         self.excuse(error).await
     }
@@ -217,7 +217,7 @@ impl Client {
         while !self.flights.is_empty() {
             ensure!(
                 Instant::now() < deadline,
-                "{} exchanges of {} do not end",
+                "{} exchanges of {} did not complete",
                 self.flights.len(),
                 self.client_id
             );
@@ -270,7 +270,7 @@ impl Client {
         // A killed node loses its sessions.
         let has_session = self.session == Some(self.found.deaths);
         if ack.session_present != has_session {
-            let what = if has_session { "the session is lost" } else { "a session that was not there" };
+            let what = if has_session { "the session is lost" } else { "unexpected Session Present" };
             self.book.lock().fault(self.number, what);
         }
         if !ack.session_present {
@@ -374,19 +374,19 @@ impl Client {
 
     pub(super) async fn send(&mut self, packets: &[Packet]) -> Result<()> {
         let patience = self.patience();
-        let link = self.link.as_mut().context("it is connected")?;
+        let link = self.link.as_mut().context("not connected")?;
         let sent = timeout(patience, link.send(packets)).await.context("the broker does not read")?;
-        sent.with_context(|| format!("the broker ended {}", self.client_id))
+        sent.with_context(|| format!("the broker disconnected {}", self.client_id))
     }
 
     /// Handles incoming packets for `time`.
     pub(super) async fn listen(&mut self, time: Duration) -> Result<()> {
         let deadline = Instant::now() + time;
         loop {
-            let link = self.link.as_mut().context("it is connected")?;
+            let link = self.link.as_mut().context("not connected")?;
             let Ok(read) = timeout_at(deadline, link.read()).await else { return Ok(()) };
-            let packet = read.with_context(|| format!("the broker ended {}", self.client_id))?;
-            let packet = packet.with_context(|| format!("the broker ended {}", self.client_id))?;
+            let packet = read.with_context(|| format!("the broker disconnected {}", self.client_id))?;
+            let packet = packet.with_context(|| format!("the broker disconnected {}", self.client_id))?;
             self.handle(packet).await?;
         }
     }
@@ -397,7 +397,7 @@ impl Client {
         self.send(std::slice::from_ref(packet)).await?;
         let deadline = Instant::now() + self.patience();
         while self.answers == before {
-            ensure!(Instant::now() < deadline, "no answer to {packet:?}");
+            ensure!(Instant::now() < deadline, "no response to {packet:?}");
             self.listen(Duration::from_millis(2)).await?;
         }
         Ok(())
@@ -446,7 +446,7 @@ impl Client {
         self.answered(&Packet::Subscribe(subscribe)).await?;
         let mut book = self.book.lock();
         let now = book.tick();
-        book.records[self.number].spans.last_mut().context("it was put there")?.granted = Some(now);
+        book.records[self.number].spans.last_mut().context("no subscription")?.granted = Some(now);
         Ok(())
     }
 
@@ -455,7 +455,7 @@ impl Client {
             Leave::MidPacket(draft) | Leave::PublishAndDisconnect(draft) => Some(self.publish(draft)),
             _ => None,
         };
-        let mut link = self.link.take().context("it is connected")?;
+        let mut link = self.link.take().context("not connected")?;
         match leave {
             Leave::Close | Leave::Reset | Leave::MidPacket(_) => self.book.lock().leaves(self.number),
             _ => self.book.lock().says_goodbye(self.number),
@@ -465,7 +465,7 @@ impl Client {
             Leave::Close => link.close().await,
             Leave::Reset => link.reset(),
             Leave::MidPacket(_) => {
-                link.send_half(&last.context("it was drawn")?).await?;
+                link.send_half(&last.context("the step has no message")?).await?;
                 link.close().await;
             }
             Leave::Disconnect | Leave::PublishAndDisconnect(_) => {
@@ -488,7 +488,7 @@ impl Client {
     /// Takes over the client's own session. The old connection must close with the correct reason, and any
     /// messages on it are ignored.
     async fn take_over(&mut self) -> Result<()> {
-        let mut before = self.link.take().context("it is connected")?;
+        let mut before = self.link.take().context("not connected")?;
         self.book.lock().leaves(self.number);
         self.enter().await?;
         let mut last = None;
@@ -497,13 +497,13 @@ impl Client {
                 last = Some(packet);
             }
         });
-        ended.await.context("the connection that was taken over does not end")?;
+        ended.await.context("the old connection stayed open after the takeover")?;
         // DISCONNECT is optional, because it cannot follow a partially written packet.
         if let Some(Packet::Disconnect(said)) = &last
             && said.reason != ReasonCode::SessionTakenOver
             && !self.is_excused()
         {
-            self.book.lock().fault(self.number, format_args!("taken over, and told {said:?}"));
+            self.book.lock().fault(self.number, format_args!("wrong reason for a takeover: {said:?}"));
         }
         Ok(())
     }

@@ -110,8 +110,8 @@ impl Outage {
 
 /// A handle for reporting injected faults, one at a time.
 ///
-/// Call [`begin`](Faults::begin), then [`disconnect`](Faults::disconnect) unless only a link is cut, then
-/// [`end`](Faults::end), and finally [`forget`](Faults::forget) for a killed node.
+/// Call [`begin`](Self::begin), then [`disconnect`](Self::disconnect) unless only a link is cut, then
+/// [`end`](Self::end), and finally [`forget`](Self::forget) for a killed node.
 pub struct Faults(pub(super) Arc<Mutex<Book>>);
 
 impl Faults {
@@ -139,7 +139,7 @@ impl Faults {
         }
     }
 
-    /// Returns the current logical time, for [`Faults::give_up`].
+    /// Returns the current logical time, for [`Self::give_up`].
     pub fn now(&self) -> u64 {
         self.0.lock().tick()
     }

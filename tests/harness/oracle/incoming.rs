@@ -24,10 +24,10 @@ impl Client {
                 Ok(())
             }
             Packet::Disconnect(said) if is_reproach(said.reason) => {
-                self.book.lock().fault(self.number, format_args!("cut, and told {said:?}"));
-                bail!("the broker says {said:?} to {}", self.client_id)
+                self.book.lock().fault(self.number, format_args!("disconnected with {said:?}"));
+                bail!("the broker sent {said:?} to {}", self.client_id)
             }
-            other => bail!("the broker says {other:?} to {}", self.client_id),
+            other => bail!("the broker sent {other:?} to {}", self.client_id),
         }
     }
 
@@ -51,7 +51,7 @@ impl Client {
         if before.is_some_and(|before| before != key || !publish.dup) {
             self.book
                 .lock()
-                .fault(self.number, format_args!("identifier {packet_id} was not free for {key}"));
+                .fault(self.number, format_args!("packet identifier {packet_id} was reused for {key}"));
         }
         let ack = Ack::new(packet_id, ReasonCode::Success);
         if publish.qos == QoS::ExactlyOnce {
@@ -87,12 +87,12 @@ impl Client {
         let Some(alias) = publish.properties.topic_alias else { return Ok(()) };
         ensure!(
             alias.get() <= self.part.topic_alias_max,
-            "topic alias {} for {}",
+            "topic alias {} exceeds the maximum of {}",
             alias.get(),
             self.client_id
         );
         if publish.topic.is_empty() {
-            publish.topic = self.aliases.get(&alias.get()).context("a topic alias that is not set")?.clone();
+            publish.topic = self.aliases.get(&alias.get()).context("unknown topic alias")?.clone();
         } else {
             self.aliases.insert(alias.get(), publish.topic.clone());
         }
@@ -115,7 +115,7 @@ impl Client {
             flight.packet_id == ack.packet_id && flight.publish.qos == QoS::ExactlyOnce
         };
         let Some(flight) = self.flights.iter_mut().find(mine).filter(|_| !ack.reason.is_error()) else {
-            self.book.lock().fault(self.number, format_args!("{ack:?} of nothing, or a refusal"));
+            self.book.lock().fault(self.number, format_args!("unexpected or negative {ack:?}"));
             return Ok(());
         };
         flight.is_received = true;
@@ -138,7 +138,7 @@ impl Client {
             || (qos == QoS::ExactlyOnce && ack.reason == ReasonCode::PacketIdentifierNotFound);
         match self.flights.iter().position(mine).filter(|_| well) {
             Some(at) => book.acknowledged(self.flights.remove(at).key),
-            None => book.fault(self.number, format_args!("{ack:?} of nothing, or a refusal")),
+            None => book.fault(self.number, format_args!("unexpected or negative {ack:?}")),
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Checks a record against the delivery guarantees (MQTT 5.0 sections 4.3 and 4.6).
+//! Checks a ledger against the delivery guarantees (MQTT 5.0 sections 4.3 and 4.6).
 //!
 //! QoS 1 is delivered at least once, QoS 2 exactly once and QoS 0 at most once. Each publisher's messages are
 //! ordered per topic and QoS, and only subscribers receive them.
@@ -85,7 +85,7 @@ fn name(key: Key, sent: &Sent) -> String {
     format!("message {key} of client {}, {}, QoS {}", sent.by, sent.topic, sent.qos as u8)
 }
 
-/// The timeline of a message as one client saw it, in [`Moment`]s.
+/// The timeline of a message as one client saw it, in [`LogicalTime`].
 struct Story<'a> {
     record: &'a Record,
     key: Key,
@@ -96,10 +96,10 @@ impl fmt::Display for Story<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Story { record, key, sent } = self;
         let Sent { first, last, times, acknowledged, .. } = sent;
-        write!(f, "sent {times} times from {first} to {last}, acknowledged {acknowledged:?}; came")?;
+        write!(f, "sent {times} times from {first} to {last}, acknowledged {acknowledged:?}; received")?;
         for receipt in record.receipts.iter().filter(|receipt| receipt.key == *key) {
-            let again = if receipt.dup { " again" } else { "" };
-            let open = if receipt.is_complete { "" } else { " half-finished" };
+            let again = if receipt.dup { " DUP" } else { "" };
+            let open = if receipt.is_complete { "" } else { " incomplete" };
             write!(f, " at {} QoS {}{again}{open},", receipt.at, receipt.qos as u8)?;
         }
         for span in record.spans.iter().filter(|span| matches(&bare(span), &sent.topic)) {
@@ -251,7 +251,7 @@ impl Judge<'_> {
             {
                 let story = Story { record, key: receipt.key, sent };
                 let name = name(receipt.key, sent);
-                wrong.push(format!("client {client}: {name}: after message {before}; {story}"));
+                wrong.push(format!("client {client}: {name}: arrived after message {before}; {story}"));
             }
         }
     }
@@ -290,7 +290,7 @@ impl Judge<'_> {
                 let name = name(receipt.key, sent);
                 let story = Story { record, key: receipt.key, sent };
                 wrong.push(format!(
-                    "client {client}: {name}: came {times} times over one connection; {story}"
+                    "client {client}: {name}: arrived {times} times over one connection; {story}"
                 ));
             }
         }
@@ -313,7 +313,7 @@ impl Judge<'_> {
         is_again && !(is_sure && record.spans.iter().any(held))
     }
 
-    /// One member of the group gets each message.
+    /// Checks that exactly one member of the shared group gets each message.
     fn group(&self, wrong: &mut Vec<String>) {
         let members: Vec<&Record> = self.book.records.iter().filter(|record| record.shares).collect();
         let by_key: Vec<_> = members.iter().map(|record| record.by_key()).collect();
@@ -323,11 +323,11 @@ impl Judge<'_> {
             let most = sent.routed().saturating_mul(self.offers(sent));
             let first = receipts.iter().filter(|receipt| !receipt.dup).count();
             if first > most {
-                wrong.push(format!("the group: {}: came {first} times as new", name(key, sent)));
+                wrong.push(format!("the group: {}: arrived {first} times without DUP", name(key, sent)));
             }
             let reached = by_key.iter().filter(|keys| keys.contains_key(&key)).count();
             if reached > most {
-                wrong.push(format!("the group: {}: came to {reached} members", name(key, sent)));
+                wrong.push(format!("the group: {}: reached {reached} members", name(key, sent)));
             }
             if self.is_owed_to_group(&members, sent) && !receipts.iter().any(|receipt| receipt.is_complete) {
                 wrong.push(format!("the group: {}: lost", name(key, sent)));
@@ -363,7 +363,7 @@ impl Judge<'_> {
             if lost.iter().zip(given_up.counted).any(|(lost, counted)| *lost > counted) {
                 let counted = given_up.counted;
                 wrong.push(format!(
-                    "{lost:?} messages of each QoS waited for node {node}, {counted:?} count as lost"
+                    "{lost:?} messages per QoS were queued for node {node}, but {counted:?} count as lost"
                 ));
             }
         }
@@ -371,11 +371,11 @@ impl Judge<'_> {
 }
 
 fn granted(claim: &Claim, sent: &Sent, receipts: &[&Receipt], say: &mut impl FnMut(&str)) {
-    let Some(may) = claim.may else { return say("came to who is not subscribed") };
+    let Some(may) = claim.may else { return say("delivered to a client that is not subscribed") };
     let least = claim.must.map_or(QoS::AtMostOnce, |granted| granted.min(sent.qos));
     for receipt in receipts {
         if receipt.qos > may.min(sent.qos) || receipt.qos < least {
-            say(&format!("came with QoS {}", receipt.qos as u8));
+            say(&format!("arrived with QoS {}", receipt.qos as u8));
         }
     }
 }
@@ -387,16 +387,16 @@ fn often(record: &Record, sent: &Sent, routed: usize, receipts: &[&Receipt], say
     let again = count(&|receipt| receipt.dup);
     let exactly = count(&|receipt| receipt.qos == QoS::ExactlyOnce);
     if first > routed {
-        say(&format!("came {first} times as new, and was routed {routed} times at most"));
+        say(&format!("arrived {first} times without DUP, but was routed at most {routed} times"));
     }
     if again > routed * record.connections.len() {
-        say(&format!("came {again} times again over {} connections", record.connections.len()));
+        say(&format!("arrived {again} times with DUP over {} connections", record.connections.len()));
     }
     if exactly > 1 {
-        say(&format!("came {exactly} times with QoS 2"));
+        say(&format!("arrived {exactly} times with QoS 2"));
     }
     if sent.qos == QoS::AtMostOnce && again > 0 {
-        say("came again with QoS 0");
+        say("a QoS 0 message arrived with DUP");
     }
 }
 
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_standard_allows_passes() {
+    fn deliveries_that_the_standard_allows_pass() {
         assert_eq!(verdict(TWO, &[(0, false), (1, true), (2, false)]), Vec::<String>::new());
         assert_eq!(
             verdict(ONE, &[(0, false), (1, false), (0, true), (1, true), (2, false)]),
@@ -445,10 +445,10 @@ mod tests {
     }
 
     #[test]
-    fn loss_doubles_and_disorder_are_found() {
+    fn loss_duplication_and_reordering_are_detected() {
         for (receipts, expected) in [
             (&[(0, false), (2, false)][..], "lost"),
-            (&[(0, false), (0, false), (1, false), (2, false)][..], "as new"),
+            (&[(0, false), (0, false), (1, false), (2, false)][..], "without DUP"),
             (&[(0, false), (0, true), (1, false), (2, false)][..], "times with QoS 2"),
             (&[(0, false), (2, false), (1, false)][..], "after message 2"),
         ] {
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_was_routed_again_may_come_late_where_it_was_missed_before() {
+    fn a_rerouted_message_may_arrive_late_if_its_first_routing_was_missed() {
         let disorder = |qos: QoS, change: &dyn Fn(&mut Book)| {
             let mut book = book(qos);
             [0, 2, 1].into_iter().for_each(|key| came(&mut book, key, qos, false));
@@ -472,23 +472,23 @@ mod tests {
         let with_qos_0 = |book: &mut Book| {
             book.records[0].receipts.iter_mut().for_each(|receipt| receipt.qos = QoS::AtMostOnce);
         };
-        assert!(disorder(ONE, &again), "the subscription held");
+        assert!(disorder(ONE, &again), "the subscription was active throughout");
         for missed in [&in_a_group as &dyn Fn(&mut Book), &not_at_first, &not_all_the_time, &with_qos_0] {
             let missed_and_again = |book: &mut Book| {
                 missed(book);
                 again(book);
             };
-            assert!(disorder(ONE, missed), "it was routed once");
+            assert!(disorder(ONE, missed), "the message was routed once");
             assert!(!disorder(ONE, &missed_and_again));
             assert!(
                 disorder(TWO, &missed_and_again),
-                "with QoS 2 it is routed once however often it is sent"
+                "a QoS 2 message is routed once, however often it is sent"
             );
         }
     }
 
     #[test]
-    fn strays_are_found() {
+    fn unsubscribed_and_unpublished_messages_are_detected() {
         let mut book = book(ONE);
         let key = book.publishes(0, &"b/1".parse().expect("a topic"), ONE, 10);
         came(&mut book, key, ONE, false);
@@ -499,14 +499,14 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_came_and_was_not_acknowledged_is_owed() {
+    fn a_received_but_unacknowledged_message_is_still_due() {
         let mut book = book(ONE);
         (0..3).for_each(|key| came(&mut book, key, ONE, false));
         book.records[0].receipts[1].is_complete = false;
         assert_eq!(missing(&book), 1);
     }
 
-    /// Like [`book`], but client 1 publishes three more messages on another node.
+    /// Like [`ledger`], but client 1 publishes three more messages on another node.
     fn two_nodes() -> Book {
         let mut book = book(ONE);
         book.records[0].receipts.extend((0..3).map(|key| Receipt {
@@ -525,7 +525,7 @@ mod tests {
         book
     }
 
-    /// Like [`book`], but with replicated sessions and continuous faults. The client reconnects after the
+    /// Like [`ledger`], but with replicated sessions and continuous faults. The client reconnects after the
     /// last message is sent.
     fn replicated(qos: QoS, receipts: &[(Key, bool)]) -> Vec<String> {
         let mut book = book(qos);
@@ -538,14 +538,14 @@ mod tests {
     }
 
     #[test]
-    fn what_the_log_of_messages_has_comes_whatever_fails() {
+    fn no_fault_excuses_a_violation_with_replicated_sessions() {
         assert_eq!(replicated(TWO, &[(0, false), (1, true), (2, false)]), Vec::<String>::new());
         assert_eq!(replicated(ONE, &[(0, false), (1, false), (2, true)]), Vec::<String>::new());
         for (qos, receipts, expected) in [
             (ONE, &[(0, false), (2, false)][..], "message 1 of client 0, a/1, QoS 1: lost"),
             (TWO, &[(0, false), (2, false)][..], "message 1 of client 0, a/1, QoS 2: lost"),
-            (TWO, &[(0, false), (0, true), (1, false), (2, false)][..], "came 2 times with QoS 2"),
-            (ONE, &[(0, false), (0, false), (1, false), (2, false)][..], "came 2 times over one connection"),
+            (TWO, &[(0, false), (0, true), (1, false), (2, false)][..], "arrived 2 times with QoS 2"),
+            (ONE, &[(0, false), (0, false), (1, false), (2, false)][..], "2 times over one connection"),
             (ONE, &[(0, false), (2, false), (1, false)][..], "after message 2"),
         ] {
             let wrong = replicated(qos, receipts);
@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn a_will_comes_once_for_each_connection_that_ends_without_disconnect() {
+    fn a_will_arrives_once_for_each_connection_that_ends_without_disconnect() {
         let verdict = |is_goodbye: bool, times: usize| {
             let mut book = Book { is_replicated: true, ..book(TWO) };
             (0..3).for_each(|key| came(&mut book, key, TWO, false));
@@ -581,50 +581,50 @@ mod tests {
     }
 
     #[test]
-    fn what_other_nodes_have_is_owed_to_who_is_connected() {
+    fn messages_from_other_nodes_are_due_only_to_connected_clients() {
         let mut book = two_nodes();
         assert_eq!(missing(&book), 3);
         let (second, third) = (book.sent[4].first, book.sent[5].first);
         book.records[0].connections[0].until = Some(second);
-        assert_eq!(missing(&book), 1, "it left when the second was sent");
+        assert_eq!(missing(&book), 1, "the client left when the second message was sent");
         book.records[0].connections.push(Presence { since: third - 1, until: None });
-        assert_eq!(missing(&book), 2, "it was back before the third");
+        assert_eq!(missing(&book), 2, "the client reconnected before the third message");
     }
 
     #[test]
-    fn a_link_that_was_cut_excuses_only_what_it_could_not_know() {
+    fn a_cut_link_excuses_only_unannounced_subscriptions() {
         let mut book = two_nodes();
         let (first, third) = (book.sent[3].first, book.sent[5].first);
         book.outages.push(outage(Fault::Cut(0, 1), first, third));
         assert_eq!(missing(&book), 3, "the subscription was known");
         book.records[0].connections[0].since = first + 1;
-        assert_eq!(missing(&book), 0, "the client was back while the link was cut");
+        assert_eq!(missing(&book), 0, "the client reconnected while the link was cut");
         book.outages[0].until = Some(third - 1);
-        assert_eq!(missing(&book), 1, "the last was sent after that");
+        assert_eq!(missing(&book), 1, "the last message was sent after the link healed");
         book.outages[0].fault = Fault::Cut(0, 2);
         assert_eq!(missing(&book), 2, "another link was cut");
     }
 
     #[test]
-    fn a_node_that_died_excuses_only_the_last_that_it_had() {
+    fn a_killed_node_excuses_only_its_last_messages() {
         let mut book = two_nodes();
         let end = book.tick();
         book.outages.push(outage(Fault::Killed(1), end, end + 10));
         assert_eq!(missing(&book), 0);
         book.now += 10;
         came(&mut book, 4, ONE, false);
-        assert_eq!(missing(&book), 0, "it came when the node was dead");
+        assert_eq!(missing(&book), 0, "the message arrived after the node was killed");
         book.records[0].receipts[3].at = end - 1;
-        assert_eq!(missing(&book), 1, "a later one had come before");
+        assert_eq!(missing(&book), 1, "a later message arrived before the kill");
     }
 
     #[test]
-    fn what_waited_for_a_node_that_was_given_up_must_be_counted() {
+    fn messages_queued_for_an_abandoned_node_must_be_counted_as_lost() {
         let mut book = two_nodes();
         let (from, until) = (book.sent[3].first - 1, book.now + 1);
         book.outages.push(outage(Fault::Stopped(0), from, until));
-        assert_eq!(missing(&book), 3, "nobody gave it up");
-        let at = book.sent[4].acknowledged.expect("it was");
+        assert_eq!(missing(&book), 3, "the other nodes did not give up on the node");
+        let at = book.sent[4].acknowledged.expect("the message was acknowledged");
         book.outages[0].given_up = Some(GivenUp { at, counted: [0.0, 2.0, 0.0] });
         assert_eq!(judge(&book), Vec::<String>::new());
         book.outages[0].given_up = Some(GivenUp { at, counted: [0.0, 1.0, 0.0] });

@@ -3,7 +3,7 @@
 //!
 //! If sessions are stored on nodes, each client stays on one node, and every node has publishers and
 //! subscribers. If they are stored in the message log, clients connect to any node, and the cluster must
-//! behave like a single node that never fails. [`Faults`] can be injected into nodes and links during a run.
+//! behave like a single node that never fails. [`FaultReporter`] records the faults injected during a run.
 //!
 //! `REVOQ_ORACLE_SEED` replays the plan of a seed. It reproduces each client's steps, but not thread or
 //! socket timing.
@@ -57,7 +57,7 @@ pub async fn rounds(round: impl AsyncFn(u64) -> Result<()>) -> Result<()> {
     let end = Instant::now() + if std::env::var_os("REVOQ_LONG").is_some() { LONG } else { Duration::ZERO };
     for seed in seed()?.. {
         eprintln!("REVOQ_ORACLE_SEED={seed}");
-        let context = || format!("to play it again: REVOQ_ORACLE_SEED={seed}");
+        let context = || format!("to replay: REVOQ_ORACLE_SEED={seed}");
         timeout(ROUND, round(seed)).await.with_context(context)?.with_context(context)?;
         if Instant::now() >= end {
             break;
@@ -93,7 +93,7 @@ impl Length {
     }
 }
 
-/// One round: its clients, and the record of what they did.
+/// One round: its clients, and the ledger of what they did.
 pub struct Oracle {
     clients: Vec<Client>,
     book: Arc<Mutex<Book>>,
@@ -104,7 +104,7 @@ pub struct Oracle {
 impl Oracle {
     /// Generates the clients from `seed` and connects them.
     ///
-    /// Brokers must serve TCP as well as TLS, and accept clients without a certificate. `keeping` is the
+    /// Brokers must serve TCP as well as TLS, and accept clients without a certificate. `storage` is the
     /// value of the setting `sessions`.
     pub async fn begin(access: &Access, device: &Device, keeping: Keeping, seed: u64) -> Result<Oracle> {
         let is_replicated = keeping == Keeping::Replicated;
@@ -222,8 +222,8 @@ impl fmt::Display for Summary {
         let Summary { sent, wills, retained, came, again, connections } = self;
         write!(
             f,
-            "{sent} messages, {wills} wills among them, {retained} retained in the end; {came} receipts, {again} of them \
-             again; {connections} connections"
+            "{sent} messages, including {wills} wills; {retained} retained at the end; {came} receipts, \
+             including {again} retransmissions; {connections} connections"
         )
     }
 }
@@ -240,9 +240,9 @@ fn verdict(book: &Book) -> Result<Summary> {
     };
     let wrong = judge(book);
     let shown = wrong.iter().take(WRONG_SHOWN).cloned().collect::<Vec<_>>().join("\n");
-    ensure!(wrong.is_empty(), "{summary}; {} are wrong:\n{shown}", wrong.len());
+    ensure!(wrong.is_empty(), "{summary}; {} violations:\n{shown}", wrong.len());
     // Below these thresholds the round tested too little. They are loose because subscriptions are random.
     let Summary { sent, came, again, connections, .. } = summary;
-    ensure!(came > sent / 2 && again > 0 && connections > CLIENTS * 4, "too little happened: {summary}");
+    ensure!(came > sent / 2 && again > 0 && connections > CLIENTS * 4, "too little activity: {summary}");
     Ok(summary)
 }

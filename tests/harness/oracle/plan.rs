@@ -134,7 +134,7 @@ impl Draw {
     }
 
     fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[usize::try_from(self.below(from.len() as u64)).expect("below a length")]
+        from[usize::try_from(self.below(from.len() as u64)).expect("the index is below a length")]
     }
 
     fn part(mut self, client: usize, clients: usize) -> Part {

@@ -37,7 +37,7 @@ pub(super) async fn look(doors: &[Door], book: &Mutex<Book>) -> Result<()> {
     for (node, (address, config)) in doors.iter().enumerate() {
         let client =
             Client::connect(*address, config.clone(), Version::V5, &format!("new at {node}")).await?;
-        let mut client = client.map_err(|refused| anyhow::anyhow!("new at {node}: {refused:?}"))?;
+        let mut client = client.map_err(|refused| anyhow::anyhow!("node {node}: {refused:?}"))?;
         client.subscribe(EVERYTHING).await?;
         let found = find(&mut client, expected).await?;
         if node + 1 == doors.len() {
@@ -50,7 +50,7 @@ pub(super) async fn look(doors: &[Door], book: &Mutex<Book>) -> Result<()> {
             found.iter().filter_map(|(topic, payload)| Some((topic.clone(), book.find(topic, payload)?)));
         let known: BTreeMap<Topic, Key> = known.collect();
         if known.len() < found.len() {
-            book.faults.push(format!("new at {node}: a retained message that nobody published"));
+            book.faults.push(format!("node {node}: a retained message was never published"));
         }
         book.retained.push(known);
     }
@@ -127,11 +127,11 @@ pub(super) fn judge(book: &Book) -> Vec<String> {
         for (topic, of_topic) in &topics {
             match found.get(topic) {
                 None if of_topic.is_owed() => {
-                    wrong.push(format!("new at {node}: no retained message on {topic}"));
+                    wrong.push(format!("node {node}: no retained message on {topic}"));
                 }
                 None => {}
                 Some(key) => wrong.extend(of_topic.later(*key).map(|later| {
-                    format!("new at {node}: message {key} is retained on {topic}, and {later} was acknowledged later")
+                    format!("node {node}: {topic} retains message {key}, but {later} was acknowledged later")
                 })),
             }
         }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_acknowledged_or_a_later_one_is_right() {
+    fn the_last_acknowledged_message_or_a_later_one_is_accepted() {
         assert_eq!(verdict(Some(2), |_| ()), Vec::<String>::new());
         assert_eq!(verdict(Some(3), |_| ()), Vec::<String>::new());
         assert!(verdict(Some(1), |_| ())[0].contains("2 was acknowledged later"));
@@ -174,8 +174,8 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_was_sent_again_is_as_late_as_that() {
+    fn a_resent_message_is_ordered_by_its_last_transmission() {
         assert_eq!(verdict(Some(1), |book| book.publishes_again(1)), Vec::<String>::new());
-        assert!(!verdict(Some(2), |book| book.publishes_again(1)).is_empty(), "1 came again after 2");
+        assert!(!verdict(Some(2), |book| book.publishes_again(1)).is_empty(), "1 was resent after 2");
     }
 }

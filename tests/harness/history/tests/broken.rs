@@ -57,7 +57,7 @@ fn pair() -> Vec<Record> {
 }
 
 #[test]
-fn a_lost_change_is_found() {
+fn a_lost_change_is_detected() {
     let records = pair();
     passes(&history(records.clone()), &log(&[(SUSPEND, 0), (REACTIVATE, 1)]));
     assert_eq!(broken(&history(records), &log(&[(SUSPEND, 0)])), [Rule::Effect]);
@@ -68,7 +68,7 @@ fn a_lost_change_is_found() {
 }
 
 #[test]
-fn a_change_that_took_effect_twice_is_found() {
+fn a_change_applied_twice_is_detected() {
     let records = vec![change(0, Change::Suspend, (1, 2), done(10))];
     let twice = log(&[(SUSPEND, 0), (REACTIVATE, 1), (SUSPEND, 0)]);
     let mut records_of_both = records.clone();
@@ -77,7 +77,7 @@ fn a_change_that_took_effect_twice_is_found() {
 }
 
 #[test]
-fn done_reported_for_something_else_is_found() {
+fn an_acknowledgement_with_the_wrong_revision_or_change_is_detected() {
     let log = log(&[(SUSPEND, 0), (REACTIVATE, 1)]);
     let at_another_revision =
         vec![change(0, Change::Suspend, (1, 2), done(11)), change(0, Change::Reactivate, (3, 4), done(20))];
@@ -88,7 +88,7 @@ fn done_reported_for_something_else_is_found() {
 }
 
 #[test]
-fn done_reported_for_what_never_happened_is_found() {
+fn an_acknowledged_change_that_was_never_applied_is_detected() {
     let mut records = pair();
     records.push(record(1, Action::Change(Change::Suspend), (5, None), Outcome::Unknown));
     let log = log(&[(SUSPEND, 0), (REACTIVATE, 1)]);
@@ -98,7 +98,7 @@ fn done_reported_for_what_never_happened_is_found() {
 }
 
 #[test]
-fn a_change_reported_as_not_made_is_found() {
+fn an_applied_change_reported_as_failed_is_detected() {
     let log = log(&[(SUSPEND, 0)]);
     for outcome in [Outcome::NotDone, Outcome::Refused { state: State::Suspended }] {
         let records = vec![change(0, Change::Suspend, (1, 2), outcome)];
@@ -107,7 +107,7 @@ fn a_change_reported_as_not_made_is_found() {
 }
 
 #[test]
-fn a_change_that_nobody_asked_for_is_found() {
+fn an_unrequested_change_is_detected() {
     assert_eq!(broken(&history(vec![]), &log(&[(SUSPEND, 0)])), [Rule::Effect]);
     let mut without_operation = log(&[(SUSPEND, 0)]);
     without_operation[1].operation = None;
@@ -115,7 +115,7 @@ fn a_change_that_nobody_asked_for_is_found() {
 }
 
 #[test]
-fn a_log_that_does_not_replay_is_found() {
+fn an_inconsistent_log_is_detected() {
     let records = pair();
     let good = log(&[(SUSPEND, 0), (REACTIVATE, 1)]);
     let mut without_the_first = good.clone();
@@ -133,7 +133,7 @@ fn a_log_that_does_not_replay_is_found() {
 }
 
 #[test]
-fn revisions_against_real_time_are_found() {
+fn revisions_that_contradict_real_time_are_detected() {
     // Use two credentials, so that each register stays consistent.
     let mut records = pair();
     records[1] = change(1, Change::Suspend, (3, 4), done(5));
@@ -157,7 +157,7 @@ fn revisions_against_real_time_are_found() {
 }
 
 #[test]
-fn a_stale_read_is_found() {
+fn a_stale_read_is_detected() {
     let log = log(&[(SUSPEND, 0), (REACTIVATE, 1)]);
     let with = |times, outcome| {
         let mut records = pair();
@@ -177,7 +177,7 @@ fn a_stale_read_is_found() {
 }
 
 #[test]
-fn a_read_that_disagrees_with_the_log_is_found() {
+fn a_read_that_disagrees_with_the_log_is_detected() {
     let log = log(&[(SUSPEND, 0), (REACTIVATE, 1)]);
     for (state, changed, at) in
         [(State::Inactive, 20, 15), (State::Suspended, 20, 25), (State::Suspended, 9, 12)]
@@ -189,7 +189,7 @@ fn a_read_that_disagrees_with_the_log_is_found() {
 }
 
 #[test]
-fn a_change_below_what_a_read_has_seen_is_found() {
+fn a_change_older_than_an_earlier_read_is_detected() {
     let mut records =
         vec![record(1, Action::Read, (1, 2), Outcome::Seen { state: State::Inactive, changed: 1, at: 15 })];
     records.push(change(0, Change::Suspend, (3, 4), done(10)));
@@ -201,7 +201,7 @@ fn a_change_below_what_a_read_has_seen_is_found() {
 }
 
 #[test]
-fn an_unknown_change_may_take_effect_late_or_never_but_once() {
+fn a_change_with_unknown_outcome_takes_effect_at_most_once() {
     let unknown = record(0, Action::Change(Change::Suspend), (1, None), Outcome::Unknown);
     let read = |times, state| record(1, Action::Read, times, seen(state));
     for states in
@@ -218,7 +218,7 @@ fn an_unknown_change_may_take_effect_late_or_never_but_once() {
 }
 
 #[test]
-fn a_refusal_tells_the_state() {
+fn a_refusal_constrains_the_state() {
     let refused = |state| change(1, Change::Reactivate, (3, 4), Outcome::Refused { state });
     let suspended = change(0, Change::Suspend, (1, 2), done(10));
     assert_eq!(linearizable(&history(vec![refused(State::Inactive)])), []);
@@ -228,7 +228,7 @@ fn a_refusal_tells_the_state() {
 }
 
 #[test]
-fn first_use_comes_only_after_a_connect() {
+fn first_use_requires_a_connect() {
     let connect = record(2, Action::Connect { broker: 0 }, (1, 2), Outcome::Served);
     let read = record(1, Action::Read, (3, 4), seen(State::Active));
     assert_eq!(linearizable(&history(vec![connect, read])), []);
@@ -259,7 +259,7 @@ const USES: [Action; 3] =
     [Action::Connect { broker: 1 }, Action::Publish { broker: 1 }, Action::Ping { broker: 1 }];
 
 #[test]
-fn service_after_a_completed_fence_is_found() {
+fn service_after_a_completed_fence_is_detected() {
     for action in USES {
         let judged = |times, outcome| {
             let (mut records, log) = fenced();
@@ -278,7 +278,7 @@ fn service_after_a_completed_fence_is_found() {
 }
 
 #[test]
-fn a_reactivation_before_the_fence_lets_in() {
+fn a_reactivation_before_the_fence_allows_service() {
     let (mut records, log) = fenced();
     records.push(record(3, Action::Connect { broker: 1 }, (26, 27), Outcome::Served));
     (records[1].invoked, records[1].responded) = (Time(21_000), Time(25_000));
@@ -286,7 +286,7 @@ fn a_reactivation_before_the_fence_lets_in() {
 }
 
 #[test]
-fn a_fence_that_does_not_promise_is_not_held_to_it() {
+fn an_incomplete_or_unconfirmed_fence_guarantees_nothing() {
     let judged = |outcome| {
         let (mut records, log) = fenced();
         records[1].outcome = outcome;
@@ -306,7 +306,7 @@ fn a_fence_that_does_not_promise_is_not_held_to_it() {
 }
 
 #[test]
-fn a_later_fence_covers_what_was_denied_before() {
+fn a_later_fence_covers_earlier_denials() {
     let (mut records, log) = fenced();
     // The fence is for another credential's change, which follows this credential's suspension.
     records[1] = Record { credential: 1, action: Action::Fence { revision: 15 }, ..records[1] };
@@ -315,7 +315,7 @@ fn a_later_fence_covers_what_was_denied_before() {
 }
 
 #[test]
-fn revoked_is_for_ever() {
+fn revocation_is_permanent() {
     let records = vec![
         change(0, Change::Revoke, (1, 2), done(10)),
         record(0, Action::Fence { revision: 10 }, (3, 5), Outcome::CONFIRMED),
@@ -325,7 +325,7 @@ fn revoked_is_for_ever() {
 }
 
 #[test]
-fn lease_and_grace_bound_without_a_fence() {
+fn lease_and_grace_bound_service_without_a_fence() {
     let judged = |action, invoked| {
         let (mut records, log) = fenced();
         records.remove(1);
@@ -360,7 +360,7 @@ fn a_violation_shows_its_records() {
 }
 
 #[test]
-fn a_long_history_with_unknown_changes_is_decided_in_time() {
+fn a_long_history_with_unknown_changes_is_decided() {
     let mut records = Vec::new();
     for n in 0..20_000_u64 {
         let kind = if n % 2 == 0 { Change::Suspend } else { Change::Reactivate };

@@ -26,7 +26,7 @@ fn naive(records: &[Record], taken: &mut Vec<bool>, register: Register) -> bool 
             }
             (Action::Read, Outcome::Seen { state, .. }) => (register.state() == state).then_some(register),
             (Action::Connect { .. }, _) => register.used(),
-            _ => unreachable!("not made here"),
+            _ => unreachable!("the strategy generates no other records"),
         };
         if let Some(after) = after {
             taken[n] = true;
@@ -71,12 +71,12 @@ proptest! {
 
 /// Both verdicts must be frequent enough for the comparison to be meaningful.
 #[test]
-fn random_records_are_of_both_kinds() {
+fn random_histories_include_valid_and_invalid_ones() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut explained = 0;
     for _ in 0..1_000 {
-        let records = records().new_tree(&mut runner).expect("records are made").current();
+        let records = records().new_tree(&mut runner).expect("the strategy generates records").current();
         explained += usize::from(linearizable(&history(records)).is_empty());
     }
-    assert!((150..850).contains(&explained), "{explained} of 1000 histories have an order");
+    assert!((150..850).contains(&explained), "{explained} of 1000 histories are linearizable");
 }

@@ -17,22 +17,22 @@ const BREAKS: [(&str, Break); 13] = [
     ("a change takes effect twice", repeat),
     ("a change is acknowledged that never happened", invent),
     ("a refused change is acknowledged", praise),
-    ("an acknowledged change is reported as not made", deny),
-    ("a change is acknowledged at another revision", misplace),
-    ("revisions go against real time", reorder),
-    ("a read shows another state", misread),
+    ("an acknowledged change is reported as not applied", deny),
+    ("a change is acknowledged at the wrong revision", misplace),
+    ("revisions contradict real time", reorder),
+    ("a read returns the wrong state", misread),
     ("a read is stale", read_stale),
-    ("an entry has another state", forge),
-    ("a read shows what never was", read_impossible),
-    ("somebody is served after a fence", serve_after_fence),
-    ("somebody is served after the lease", serve_after_lease),
+    ("a log entry has the wrong state", forge),
+    ("a read returns an impossible state", read_impossible),
+    ("a client is served after a fence", serve_after_fence),
+    ("a client is served after the lease", serve_after_lease),
 ];
 
 proptest! {
     #![proptest_config(cases(1, 4_000))]
 
     #[test]
-    fn what_is_right_passes(seed: u64, lossy: bool) {
+    fn valid_histories_pass(seed: u64, lossy: bool) {
         let Run { history, log } = run(seed, OPERATIONS, lossy);
         let violations = check(&history, &log);
         let shown: Vec<String> = violations.iter().map(|found| found.show(&history).to_string()).collect();
@@ -40,7 +40,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_broken_is_found(seed: u64, which in 0..BREAKS.len(), lossy: bool) {
+    fn injected_defects_are_detected(seed: u64, which in 0..BREAKS.len(), lossy: bool) {
         let mut run = run(seed, OPERATIONS, lossy);
         let (name, break_it) = BREAKS[which];
         if let Some(rule) = break_it(&mut run, &mut SmallRng::seed_from_u64(seed)) {
@@ -52,7 +52,7 @@ proptest! {
 
 /// Each defect must be injectable in many runs, or the property above proves little.
 #[test]
-fn each_kind_is_broken_in_many_runs() {
+fn each_defect_is_injectable_in_many_runs() {
     for (name, break_it) in BREAKS {
         let broken = |seed| {
             let mut run = run(seed, OPERATIONS, true);

@@ -217,7 +217,7 @@ impl World {
         let record = &mut self.run.history.records[number];
         let process = record.process;
         record.responded = Time(self.now);
-        record.outcome = self.answers[number].expect("only what is answered responds");
+        record.outcome = self.answers[number].expect("a response was planned");
         self.plan(1..60, Happens::Invoke(process));
     }
 
