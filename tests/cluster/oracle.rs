@@ -1,4 +1,4 @@
-//! The oracle of random clients at one broker.
+//! Random clients against one broker node, checked by the delivery oracle.
 
 use anyhow::{Result, ensure};
 use revoq_broker::ListenerKind;
@@ -9,7 +9,7 @@ use revoq_tests::{Device, Fleet, Plan};
 const STEPS: usize = 200;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn order_duplicates_and_losses_are_what_the_standard_allows() -> Result<()> {
+async fn ordering_duplicates_and_losses_conform_to_the_standard() -> Result<()> {
     let mut plan = Plan::single("optional", [ListenerKind::Tcp]);
     plan.settings.push(("sessions", "node"));
     let fleet = Fleet::start(plan).await?;
@@ -21,7 +21,7 @@ async fn play(fleet: &Fleet, device: &Device, seed: u64) -> Result<()> {
     let mut oracle = Oracle::begin(fleet, device, Keeping::Node, seed).await?;
     oracle.play(Length::Steps(STEPS)).await?;
     eprintln!("{}", oracle.finish().await?);
-    // Had a limit been reached, losses would be allowed.
+    // Reaching a limit would permit message loss, and so weaken the check.
     ensure!(fleet.metric(0, "revoq_broker_limit_refusals_total", "").await? == 0.0, "a limit was reached");
     Ok(())
 }

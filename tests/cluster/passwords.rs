@@ -1,4 +1,5 @@
-//! Devices that authenticate by a password (SCRAM-SHA-256): who is let in, and what cuts them, on every node.
+//! Password authentication with SCRAM-SHA-256: which clients are accepted, and which changes cut their
+//! sessions on every node.
 
 use anyhow::{Result, bail, ensure};
 use revoq_broker::ListenerKind;
@@ -8,7 +9,7 @@ use revoq_tests::scram::{self, Challenge, METHOD, Scram, auth, expect_auth, set_
 use revoq_tests::transports::open;
 use revoq_tests::{Device, Fleet, Plan};
 
-/// Two brokers that take clients without a certificate.
+/// Starts two broker nodes with the given `client_certificate` setting.
 async fn fleet(client_certificate: &'static str) -> Result<Fleet> {
     let settings = vec![("client_certificate", client_certificate)];
     Fleet::start(Plan { replicas: 1, brokers: 2, settings, ..Plan::default() }).await
@@ -24,7 +25,7 @@ fn packet(client_id: &str) -> Result<Connect> {
     Ok(Connect { keepalive_s: 60, ..Connect::new(Version::V5, client_id.parse()?) })
 }
 
-/// Over TLS, with a certificate or without.
+/// Authenticates over TLS, presenting the certificate of `device` if one is given.
 async fn log_in(
     fleet: &Fleet,
     broker: usize,
@@ -37,7 +38,7 @@ async fn log_in(
     Ok((raw, ack))
 }
 
-/// A session at each broker.
+/// Opens one session on each broker node.
 async fn sessions(fleet: &Fleet, scram: impl Fn() -> Scram) -> Result<Vec<Raw>> {
     let mut all = Vec::new();
     for broker in 0..2 {
@@ -65,7 +66,7 @@ async fn cut(sessions: Vec<Raw>) -> Result<()> {
     Ok(())
 }
 
-/// By the command line, which makes the verifier.
+/// Sets a password with `revoqctl`, which derives the verifier.
 async fn set(fleet: &Fleet, username: &str, device: &str, password: &str) -> Result<String> {
     let file = fleet.folder().join("password");
     std::fs::write(&file, format!("{password}\n"))?;
@@ -116,7 +117,7 @@ async fn a_suspension_and_a_new_password_cut_the_sessions_on_every_node() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_refused_and_that_names_cannot_be_probed() -> Result<()> {
+async fn invalid_logins_are_refused_without_revealing_which_usernames_exist() -> Result<()> {
     let fleet = fleet("off").await?;
     set_password(&fleet, "pump", "pump-7", "pencil").await?;
     let shown = fleet.revoqctl_ok(&["password", "list", "--output", "json"]).await?;
@@ -153,12 +154,12 @@ async fn who_is_refused_and_that_names_cannot_be_probed() -> Result<()> {
     let bound =
         ["password", "set", "bound", "--device", "pump-7", "--client-id", "mine", "--password-file", "-"];
     let done = fleet.revoqctl(&bound).await?;
-    ensure!(done.code == 2 && done.err.contains("1 to 256 characters"), "no password came: {done:?}");
+    ensure!(done.code == 2 && done.err.contains("1 to 256 characters"), "empty password: {done:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn authenticating_again_and_being_revoked_on_the_way() -> Result<()> {
+async fn reauthentication_needs_the_same_password_and_fails_after_a_revocation() -> Result<()> {
     let fleet = fleet("optional").await?;
     set_password(&fleet, "pump", "pump-7", "pencil").await?;
     set_password(&fleet, "other", "pump-7", "pencil").await?;
@@ -168,7 +169,7 @@ async fn authenticating_again_and_being_revoked_on_the_way() -> Result<()> {
         scram::log_in_again(&mut raw, &right()).await?;
         raw.quiet().await?;
     }
-    // Traffic goes on meanwhile.
+    // Other packets are still served during re-authentication.
     raw.subscribe_at("news", revoq_mqtt::QoS::AtMostOnce).await?;
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, right().first())).await?;
     expect_auth(&mut raw, ReasonCode::ContinueAuthentication).await?;
@@ -178,7 +179,7 @@ async fn authenticating_again_and_being_revoked_on_the_way() -> Result<()> {
     raw.disconnected(ReasonCode::NotAuthorized).await?;
 
     let (mut raw, _) = log_in(&fleet, 1, None, "pump", &right()).await?;
-    // Another password, be it of the same device, is not what the session is by.
+    // Re-authentication must use the session's own password, not another one of the same device.
     let other = Scram::new("other", "pencil");
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, other.first())).await?;
     let challenge = expect_auth(&mut raw, ReasonCode::ContinueAuthentication).await?;
@@ -196,7 +197,7 @@ async fn authenticating_again_and_being_revoked_on_the_way() -> Result<()> {
     fleet.revoqctl_ok(&["password", "revoke", "pump", "--wait", "--reason", "key-compromise"]).await?;
     for ((raw, scram), challenge) in live.iter_mut().zip(&scrams).zip(&challenges) {
         let last = scram.last(challenge)?.0;
-        // The socket may be closed already; nothing of this may help.
+        // The socket may already be closed. If not, completing the exchange must not save the session.
         let _ = raw.send_packet(&auth(ReasonCode::ContinueAuthentication, METHOD, last)).await;
     }
     cut(live).await?;
@@ -204,17 +205,17 @@ async fn authenticating_again_and_being_revoked_on_the_way() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_password_beside_a_certificate() -> Result<()> {
+async fn a_password_combined_with_a_certificate_needs_both_to_be_valid() -> Result<()> {
     let fleet = fleet("required").await?;
     let (pump, valve) = (fleet.issue("pump-7").await?, fleet.issue("valve-1").await?);
     set_password(&fleet, "pump", "pump-7", "pencil").await?;
     let right = || Scram::new("pump", "pencil");
-    // Where the handshake itself is not refused, CONNECT is.
+    // Either the handshake or CONNECT must be refused.
     if let Ok((_, ack)) = log_in(&fleet, 0, None, "bare", &right()).await {
-        ensure!(ack.reason.is_error(), "a password is no certificate: {ack:?}");
+        ensure!(ack.reason.is_error(), "a password was accepted without the required certificate: {ack:?}");
     }
     let (raw, ack) = log_in(&fleet, 0, Some(&valve), "valve", &right()).await?;
-    ensure!(ack.reason == ReasonCode::NotAuthorized, "another device's certificate: {ack:?}");
+    ensure!(ack.reason == ReasonCode::NotAuthorized, "another device's certificate was accepted: {ack:?}");
     raw.ended().await?;
 
     let (lab, device) = (&fleet, &pump);

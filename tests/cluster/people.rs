@@ -1,4 +1,4 @@
-//! Files as Windows saves them, and values as people type them, through `revoqctl` and through the API.
+//! Tolerant input parsing in `revoqctl` and the API: files saved on Windows, and values typed by hand.
 
 use anyhow::{Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -6,12 +6,12 @@ use revoq_credentials::Fingerprint;
 use revoq_tests::Lab;
 use serde_json::Value;
 
-/// As PowerShell's `>` writes a text.
+/// Encodes text as PowerShell's `>` does: UTF-16LE with a byte order mark and CRLF line endings.
 fn utf16(text: &str) -> Vec<u8> {
     format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
-/// A device's own certificate, and the text of its chain.
+/// Returns a device's leaf certificate as DER, and its chain as PEM.
 fn chain(device: &str) -> Result<(Vec<u8>, String)> {
     let mut issuer = CertificateParams::default();
     issuer.distinguished_name.push(DnType::CommonName, "Factory");
@@ -23,7 +23,7 @@ fn chain(device: &str) -> Result<(Vec<u8>, String)> {
     Ok((leaf.der().to_vec(), leaf.pem() + &issuer.pem()))
 }
 
-/// What hides the first certificate from a reader would have the issuer registered for the device.
+/// If the parser skipped the first PEM block, the issuer would be registered as the device's certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_chain_registers_the_devices_own_certificate() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
@@ -42,14 +42,14 @@ async fn a_chain_registers_the_devices_own_certificate() -> Result<()> {
 
         let (leaf, text) = chain(name)?;
         let registered = lab.register(name, &form(&text)).await?;
-        ensure!(registered.fingerprint == Fingerprint::of(&leaf).0[..], "{name} by the API: {registered:?}");
+        ensure!(registered.fingerprint == Fingerprint::of(&leaf).0[..], "{name} (API): {registered:?}");
     }
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_and_durations_as_people_have_them() -> Result<()> {
+async fn windows_csrs_and_compound_durations_are_accepted() -> Result<()> {
     let lab = Lab::start(3, 0).await?;
     let request = CertificateParams::default().serialize_request(&KeyPair::generate()?)?.pem()?;
     let request = request.replace("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST");

@@ -1,4 +1,5 @@
-//! The programs as an operator starts them: a replica, a broker with a server certificate from files, the command line.
+//! The binaries as an operator runs them: a replica, a broker node with a server certificate from files, and
+//! `revoqctl`.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -21,7 +22,7 @@ async fn revoqctl(folder: &Path, arguments: &[&str]) -> Result<Done> {
     run_with(command.env("REVOQ_CONFIG", folder.join("contexts.toml"))).await
 }
 
-/// A server certificate for localhost, self-signed, into `server.pem` and `server.key`.
+/// Writes a self-signed server certificate for localhost to `server.pem` and `server.key`.
 async fn make_server_certificate(folder: &Path) -> Result<()> {
     let mut command = Command::new("openssl");
     command.args([
@@ -59,7 +60,7 @@ async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Resu
     let mut control = Command::new(binary("revoq-control")?);
     control.args(["--name", "control-1", "--data", "data", "--listen", &grpc]).current_dir(folder);
     let _control = Talker::start(&mut control)?;
-    until("the replica answers", WITHIN, || async {
+    until("the replica responds", WITHIN, || async {
         Ok((revoqctl(folder, &["cluster", "status"]).await?.code == 0).then_some(()))
     })
     .await?;
@@ -71,7 +72,7 @@ async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Resu
     }
     let token = revoqctl(folder, &["cluster", "join", "--kind", "broker"]).await?;
     let token =
-        token.out.split_whitespace().find(|word| word.starts_with("revoq1.")).context("a token")?.to_owned();
+        token.out.split_whitespace().find(|word| word.starts_with("revoq1.")).context("no token")?.to_owned();
 
     make_server_certificate(folder).await?;
     let mut broker = Command::new(binary("revoq-broker")?);
@@ -101,7 +102,7 @@ async fn a_server_certificate_from_files_is_reloaded_without_a_restart() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_of_configuration_name_file_key_and_value() -> Result<()> {
+async fn configuration_errors_name_the_file_and_key() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("broken.toml");
     std::fs::write(&file, "tls_listen = \"nowhere\"\n")?;

@@ -1,5 +1,5 @@
-//! A connect races a suspension, with each kind of credential. Whatever the order in which they meet: no session outlives the fence, nothing that its
-//! client sends after the fence is delivered, and nothing that is published after the fence is delivered to it.
+//! A connection attempt races with a suspension, for each kind of credential. In either order, no session
+//! outlives the fence, and no message published after the fence is delivered from or to the client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,37 +13,37 @@ use revoq_tests::credential::{Credential, Kind};
 use revoq_tests::{Client, Lab};
 use rustls::ClientConfig;
 
-/// Two of each kind.
+/// Two for each kind of credential.
 const LANES: u64 = 6;
 const BROKERS: usize = 2;
-/// What a round that was let in adds to the head start of the next suspension, and one that was refused takes away: so the
-/// two meet, however fast the machine is.
+/// The suspension's head start grows by this much after an accepted connection, and shrinks after a refused
+/// one. The race therefore stays close on a machine of any speed.
 const STEP_MICROS: i64 = 700;
-/// Beside that, rounds differ by up to so many.
+/// The maximum per-round variation of the head start.
 const JITTER_MICROS: i64 = 1_500;
 
 fn rounds() -> u64 {
     if std::env::var_os("REVOQ_LONG").is_some() { 10_000 } else { 400 }
 }
 
-/// What became of the connects, all lanes together.
+/// The outcomes of the connection attempts of all workers.
 #[derive(Default)]
 struct Tally {
     refused: AtomicU64,
     cut: AtomicU64,
 }
 
-/// One device, suspended and reactivated over and over.
+/// Runs the race for one device, which is repeatedly suspended and reactivated.
 struct Lane {
     lab: Arc<Lab>,
     number: u64,
     credential: Credential,
-    /// By TLS version, with their tickets: most handshakes are resumed ones.
+    /// One configuration per TLS version. Each caches session tickets, so most handshakes are resumed.
     tls: Vec<Arc<ClientConfig>>,
-    /// Somebody else, on each broker, who publishes to the device.
+    /// Another client on each broker node, which publishes to the device.
     senders: Vec<Client>,
     tally: Arc<Tally>,
-    /// How much earlier than the connect the suspension begins; negative: later.
+    /// How long before the connection attempt the suspension starts. Negative if it starts afterwards.
     head_start_micros: i64,
 }
 
@@ -78,10 +78,10 @@ impl Lane {
         });
         tokio::time::sleep(micros(-head_start)).await;
         self.lab.change(replica, Transition::Suspend, self.credential.selector.clone()).await?;
-        // From here on nothing may pass. The racer learns of it after the message to it is on its way.
+        // The fence is complete. Publish to the racing client before signalling that to it.
         self.senders[broker].publish_acknowledged(&format!("to/{}", self.number), "late").await?;
         fenced.store(true, Ordering::SeqCst);
-        let let_in = racer.await?.with_context(|| format!("lane {} round {round}", self.number))?;
+        let let_in = racer.await?.with_context(|| format!("worker {} round {round}", self.number))?;
         let (counter, step) =
             if let_in { (&self.tally.cut, STEP_MICROS) } else { (&self.tally.refused, -STEP_MICROS) };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -91,12 +91,12 @@ impl Lane {
     }
 }
 
-/// None where `count` is negative.
+/// Clamps a negative `count` to zero.
 fn micros(count: i64) -> Duration {
     Duration::from_micros(u64::try_from(count).unwrap_or(0))
 }
 
-/// True if it was let in; then it has been cut when this returns.
+/// Returns whether the client was accepted. An accepted client has been cut by the time this returns.
 async fn connect_and_publish(
     address: std::net::SocketAddr,
     tls: Arc<ClientConfig>,
@@ -105,7 +105,7 @@ async fn connect_and_publish(
     fenced: Arc<AtomicBool>,
 ) -> Result<bool> {
     let Ok(mut client) = Client::connect_with(address, tls, connect).await? else { return Ok(false) };
-    // Whatever fails from here on fails because the session was cut.
+    // Any failure from here on means that the session was cut.
     let mut open = client.subscribe(&format!("to/{lane}")).await.is_ok();
     while open && !fenced.load(Ordering::SeqCst) {
         open = client.send(&publish(lane, "early")).await.is_ok();
@@ -115,7 +115,7 @@ async fn connect_and_publish(
         tokio::time::sleep(Duration::from_micros(100)).await;
     }
     for packet in [publish(lane, "late"), Packet::PingReq] {
-        // An error says that the socket is closed already.
+        // An error means that the socket is already closed.
         let _ = client.send(&packet).await;
     }
     ends_in_silence(client).await?;
@@ -127,28 +127,29 @@ fn publish(lane: u64, payload: &'static str) -> Packet {
         dup: false,
         qos: QoS::AtMostOnce,
         retain: false,
-        topic: format!("from/{lane}").parse().expect("a topic"),
+        topic: format!("from/{lane}").parse().expect("the topic is valid"),
         packet_id: None,
         properties: PublishProperties::default(),
         payload: Bytes::from_static(payload.as_bytes()),
     })
 }
 
-/// The session ends, and neither an answer to a packet that was sent after the fence nor a message from after it comes.
+/// Expects the session to end without a response to a packet sent after the fence, and without a message
+/// published after it.
 async fn ends_in_silence(mut client: Client) -> Result<()> {
     loop {
         match client.receive_or_end().await? {
             None => return Ok(()),
-            Some(Packet::PingResp) => bail!("a PINGREQ that was sent after the fence is answered"),
+            Some(Packet::PingResp) => bail!("a PINGREQ sent after the fence was answered"),
             Some(Packet::Publish(publish)) if publish.payload == "late" => {
-                bail!("a message that was published after the fence is delivered")
+                bail!("a message published after the fence was delivered")
             }
             Some(_) => {}
         }
     }
 }
 
-/// Reads all that the racers publish, until it is told to stop by a message; how much that was.
+/// Counts the racing clients' messages until the stop message arrives.
 async fn observe(mut observer: Client) -> Result<u64> {
     let mut early = 0;
     loop {
@@ -168,7 +169,7 @@ async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result
     let witness = lab.issue("witness").await?;
     let mut observers = Vec::new();
     for broker in 0..BROKERS {
-        // It only listens: no keepalive.
+        // The observer never sends, so disable the keep-alive.
         let connect =
             Connect { keepalive_s: 0, ..Connect::new(Version::V5, format!("observer-{broker}").parse()?) };
         let attempt =
@@ -197,8 +198,8 @@ async fn no_connect_outlives_the_fence_of_a_suspension_that_it_races() -> Result
         early += observer.await??;
     }
     let (refused, cut) = (tally.refused.load(Ordering::Relaxed), tally.cut.load(Ordering::Relaxed));
-    println!("{} rounds: {refused} refused, {cut} let in and cut; {early} messages before", rounds());
-    // The suspension must have come both before and after the verdict, or there was no race.
+    println!("{} rounds: {refused} refused, {cut} accepted and cut; {early} early messages", rounds());
+    // Both outcomes must be common, or there was no race.
     ensure!(refused + cut == rounds() && refused > rounds() / 20 && cut > rounds() / 20, "{refused}, {cut}");
     ensure!(early > 0, "nothing was published before the fences");
     Ok(())

@@ -1,4 +1,4 @@
-//! Which replicas say that they are ready.
+//! The readiness of replicas.
 
 use std::time::Duration;
 
@@ -7,25 +7,25 @@ use revoq_tests::{Fleet, Host, Plan, until};
 
 const CHANGES_WITHIN: Duration = Duration::from_secs(20);
 
-/// Whom it voted for last is no sign of life.
+/// A follower's last vote does not prove that the leader is alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_without_a_leader_is_not_ready() -> Result<()> {
     let fleet = Fleet::start(Plan { brokers: 0, ..Plan::default() }).await?;
     fleet.wait_ready().await?;
     let leader = fleet.leader().await?;
     let (last, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    // Both at once: there is no time for an election.
+    // Kill both at once, to leave no time for an election.
     tokio::try_join!(fleet.replica_process(leader).kill(), fleet.replica_process(other).kill())?;
-    until("the last one is not ready", CHANGES_WITHIN, || async {
+    until("the last replica is not ready", CHANGES_WITHIN, || async {
         Ok((!fleet.replica_ready(last).await).then_some(()))
     })
     .await?;
     fleet.start_replica(leader).await?;
-    until("it is ready again", CHANGES_WITHIN, || async { Ok(fleet.replica_ready(last).await.then_some(())) })
+    until("readiness returns", CHANGES_WITHIN, || async { Ok(fleet.replica_ready(last).await.then_some(())) })
         .await
 }
 
-/// Whether it still believes that it leads or not.
+/// This holds whether or not the replica still believes that it is the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_followers_is_not_ready() -> Result<()> {
     let fleet = Fleet::start(Plan { brokers: 0, ..Plan::default() }).await?;
@@ -39,8 +39,8 @@ async fn a_leader_without_followers_is_not_ready() -> Result<()> {
     };
     until("the old leader is not ready", CHANGES_WITHIN, is(false)).await?;
     for n in 0..fleet.replicas() {
-        ensure!(n == leader || fleet.replica_ready(n).await, "replica {n} is ready");
+        ensure!(n == leader || fleet.replica_ready(n).await, "replica {n} is not ready");
     }
     fleet.hosts().heal().await?;
-    until("it is ready again", CHANGES_WITHIN, is(true)).await
+    until("readiness returns", CHANGES_WITHIN, is(true)).await
 }

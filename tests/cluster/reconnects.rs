@@ -1,4 +1,5 @@
-//! Clients that leave and are back at once: what they sent before counts, however soon the next connection comes.
+//! Clients that disconnect and reconnect immediately. Packets sent on the old connection are processed
+//! however soon the new one arrives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +14,9 @@ use revoq_tests::{Fleet, Plan};
 use rustls::ClientConfig;
 use tokio::time::sleep;
 
-/// How often each client comes back.
+/// The number of times that each client reconnects.
 const ROUNDS: usize = 60;
-/// Normal disconnection, Session Expiry Interval 0.
+/// DISCONNECT with Normal disconnection and a Session Expiry Interval of 0.
 const GOODBYE: [u8; 9] = [0xE0, 7, 0, 5, 0x11, 0, 0, 0, 0];
 
 struct Site {
@@ -24,7 +25,7 @@ struct Site {
 }
 
 impl Site {
-    /// A broker with two threads: with one, the connection before is always served first.
+    /// Starts a broker node with two threads. With one, the old connection would always be served first.
     async fn start() -> Result<Site> {
         let broker_environment = vec![("REVOQ_BROKER_WORKER_THREADS", "2")];
         let also =
@@ -34,7 +35,7 @@ impl Site {
         Ok(Site { fleet, tls })
     }
 
-    /// Lets a client in; Session Present.
+    /// Connects and expects success. Returns the client and Session Present.
     async fn join(&self, kind: ListenerKind, connect: &Connect) -> Result<(Raw, bool)> {
         let wire = open(kind, self.fleet.broker_at(0, kind), self.tls.clone()).await;
         let mut raw = Raw::new(wire.with_context(|| format!("{kind:?}"))?, connect.version);
@@ -53,7 +54,7 @@ impl Site {
     }
 }
 
-/// With a will of `gone`.
+/// Returns a CONNECT packet with a will whose payload is `gone`.
 fn with_will(client_id: &str, topic: &str) -> Result<Connect> {
     let (payload, properties) = (Bytes::from_static(b"gone"), PublishProperties::default());
     let will =
@@ -73,9 +74,9 @@ fn message(topic: &str, payload: String) -> Result<Packet> {
     }))
 }
 
-// On one thread, so that what is sent first is in the broker's socket first, whatever frames it.
+// A single thread ensures that packets reach the broker's sockets in the order sent, on every transport.
 #[tokio::test]
-async fn a_goodbye_is_heard_before_the_client_is_back() -> Result<()> {
+async fn disconnect_is_processed_before_an_immediate_reconnect() -> Result<()> {
     let site = Site::start().await?;
     for kind in ListenerKind::ALL {
         for clean_start in [true, false] {
@@ -85,12 +86,12 @@ async fn a_goodbye_is_heard_before_the_client_is_back() -> Result<()> {
             (connect.clean_start, connect.properties.session_expiry_s) = (clean_start, Some(600));
             for round in 0..ROUNDS {
                 let (mut client, present) = site.join(kind, &connect).await?;
-                ensure!(!present, client.failed("the session that DISCONNECT ended goes on"));
+                ensure!(!present, client.failed("the session survived DISCONNECT"));
                 client.send_packet(&message(&topic, round.to_string())?).await?;
                 client.send(GOODBYE).await?;
             }
             let (_client, _) = site.join(kind, &connect).await?;
-            // Everything, in order, and no will between.
+            // Every message arrives in order, with no will in between.
             for round in 0..ROUNDS {
                 watcher.take(&round.to_string()).await.with_context(|| topic.clone())?;
             }
@@ -100,7 +101,7 @@ async fn a_goodbye_is_heard_before_the_client_is_back() -> Result<()> {
     Ok(())
 }
 
-/// Publishes as fast as the broker takes it, until it fails.
+/// Publishes as fast as the broker accepts messages, until an error occurs.
 async fn flood(mut publisher: Raw) -> Result<()> {
     let packet = message("flood", "x".repeat(1_000))?;
     loop {
@@ -111,9 +112,10 @@ async fn flood(mut publisher: Raw) -> Result<()> {
     }
 }
 
-/// It closes over messages that it has not read, which resets the connection while the broker writes more of them.
+/// The client closes its socket with unread messages, which resets the connection while the broker is still
+/// writing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_goodbye_is_heard_of_a_client_that_reads_no_more() -> Result<()> {
+async fn disconnect_is_processed_when_the_client_has_stopped_reading() -> Result<()> {
     let site = Site::start().await?;
     for kind in [ListenerKind::Tcp, ListenerKind::Tls] {
         let topic = format!("will/{kind:?}");
@@ -127,10 +129,10 @@ async fn a_goodbye_is_heard_of_a_client_that_reads_no_more() -> Result<()> {
             sleep(Duration::from_millis(3)).await;
             client.send([0xE0, 0]).await?;
         }
-        ensure!(!flood.is_finished(), "nobody floods");
+        ensure!(!flood.is_finished(), "the flood stopped early");
         flood.abort();
-        // The watcher alone is left.
-        revoq_tests::until("their ends", Duration::from_secs(20), || async {
+        // Wait until only the watcher is connected.
+        revoq_tests::until("the other sessions end", Duration::from_secs(20), || async {
             Ok((site.fleet.metric(0, "revoq_broker_sessions ", "").await? == 1.0).then_some(()))
         })
         .await?;

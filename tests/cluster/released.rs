@@ -1,4 +1,4 @@
-//! What a release has stored, today's programs open whole.
+//! The current binaries open the data of earlier releases without loss.
 
 use std::path::Path;
 
@@ -10,10 +10,11 @@ use revoq_tests::{Client, Lab, Leaf};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 
-/// Texts for people, which may be put better.
+/// Fields with human-readable text, which may be reworded between releases.
 const WORDING: [&str; 1] = ["description"];
 
-/// The command whose output was kept under that name: `certificate-list-tenant-acme` is `certificate list --tenant acme`.
+/// Returns the command whose output is stored under `name`. For example, `certificate-list-tenant-acme` is
+/// `certificate list --tenant acme`.
 fn command(name: &str) -> Vec<String> {
     let words: Vec<&str> = name.split('-').collect();
     let mut command: Vec<String> = words.iter().take(2).map(ToString::to_string).collect();
@@ -22,7 +23,7 @@ fn command(name: &str) -> Vec<String> {
     command
 }
 
-/// Whether everything that was there is there, and the same. More may be there.
+/// Returns whether `now` contains everything in `then` unchanged. Additions are allowed.
 fn holds(now: &Value, then: &Value) -> bool {
     match (now, then) {
         (Value::Object(now), Value::Object(then)) => then.iter().all(|(key, value)| {
@@ -45,7 +46,7 @@ fn leaf(folder: &Path) -> Result<Leaf> {
     })
 }
 
-/// A client with a session that lasts, and whether there was one.
+/// Connects with a persistent session. Returns the client and Session Present.
 async fn come(lab: &Lab, client_id: &str) -> Result<(Client, bool)> {
     let tls = lab.tls(Some(&leaf(&lab.folder().join("pump-1"))?))?;
     let mut connect = Connect::new(Version::V5, client_id.parse()?);
@@ -57,7 +58,7 @@ async fn come(lab: &Lab, client_id: &str) -> Result<(Client, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_the_first_release_takes_sessions_into_the_replicas_when_told() -> Result<()> {
+async fn a_cluster_of_the_first_release_can_switch_to_replicated_sessions() -> Result<()> {
     let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
     let mut lab = Lab::open(released.into_folder(), 3, 1).await?;
     for is_replicated in [false, true] {
@@ -72,7 +73,7 @@ async fn a_cluster_of_the_first_release_takes_sessions_into_the_replicas_when_to
         drop(other);
         lab = lab.restart().await?;
         let (mut client, present) = come(&lab, "lasting").await?;
-        ensure!(present == is_replicated, "replicated {is_replicated}: a session is there: {present}");
+        ensure!(present == is_replicated, "replicated {is_replicated}: Session Present is {present}");
         if present {
             let packet = client.receive().await?;
             ensure!(matches!(&packet, Packet::Publish(of) if of.payload == "it is there"), "{packet:?}");
@@ -82,20 +83,20 @@ async fn a_cluster_of_the_first_release_takes_sessions_into_the_replicas_when_to
     Ok(())
 }
 
-/// Compares every list with what the release printed, and tries each device.
+/// Compares every list with the release's output, and checks which devices can connect.
 async fn opens_whole(lab: &Lab, devices: &[(&str, bool)]) -> Result<()> {
     let mut compared = 0;
     for file in std::fs::read_dir(lab.folder().join("expected"))? {
         let path = file?.path();
-        let name = path.file_stem().and_then(|name| name.to_str()).context("a name")?.to_owned();
+        let name = path.file_stem().and_then(|name| name.to_str()).context("invalid file name")?.to_owned();
         let then: Value = serde_json::from_slice(&std::fs::read(&path)?)?;
         let arguments = command(&name);
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         let now: Value = serde_json::from_str(&lab.revoqctl_ok(&arguments).await?)?;
-        ensure!(holds(&now["items"], &then["items"]), "{name}: then {then:#}\nnow {now:#}");
+        ensure!(holds(&now["items"], &then["items"]), "{name}: expected {then:#}\ngot {now:#}");
         compared += 1;
     }
-    ensure!(compared >= 11, "{compared} lists were compared");
+    ensure!(compared >= 11, "only {compared} lists were compared");
     lab.revoqctl_ok(&["audit", "verify"]).await?;
     for &(device, is_let_in) in devices {
         let tls = lab.tls(Some(&leaf(&lab.folder().join(device))?))?;
@@ -106,7 +107,7 @@ async fn opens_whole(lab: &Lab, devices: &[(&str, bool)]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_folder_of_the_first_release_opens_whole() -> Result<()> {
+async fn the_data_of_the_first_release_opens_without_loss() -> Result<()> {
     let Some(released) = Released::unpack(FIRST)? else { return Ok(()) };
     let lab = Lab::open(released.into_folder(), 3, 1).await?;
     opens_whole(&lab, &[("pump-1", true), ("pump-2", false), ("pump-3", false), ("lab-7", true)]).await?;
@@ -115,7 +116,7 @@ async fn the_data_folder_of_the_first_release_opens_whole() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_of_the_second_release_opens_whole_and_is_migrated() -> Result<()> {
+async fn the_data_of_the_second_release_opens_without_loss_and_is_migrated() -> Result<()> {
     let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
     let factory = released.path("factory-1");
     std::fs::create_dir(&factory)?;
@@ -132,8 +133,8 @@ async fn the_data_of_the_second_release_opens_whole_and_is_migrated() -> Result<
     let client = Client::connect(lab.broker(0), tls, Version::V5, "factory-1")
         .await?
         .ok()
-        .context("it is accepted")?;
-    // Only the migrated index has the certificate under the root.
+        .context("the device was refused")?;
+    // Only the migrated index lists the certificate under the root.
     lab.revoqctl_ok(&["certificate", "suspend", "--authority", "root", "--issued-before", "now", "--wait"])
         .await?;
     client.ended().await?;

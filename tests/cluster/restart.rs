@@ -1,11 +1,11 @@
-//! A restart of everything keeps everything.
+//! A restart of the whole cluster preserves all state.
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1::selector::Selector;
 use revoq_proto::v1::{self, Transition};
 use revoq_tests::{Device, Lab};
 
-/// All that an administrator can list.
+/// Returns the tenants, authorities, devices, certificates and settings as text.
 async fn everything(lab: &Lab) -> Result<String> {
     let channel = lab.channel(0)?;
     let tenant = String::from("default");
@@ -29,7 +29,7 @@ async fn everything(lab: &Lab) -> Result<String> {
         .await?
         .into_inner()
         .certificates;
-    // The first use is recorded in batches, some time after it.
+    // Usage times are recorded later, in batches, so they are not compared.
     for certificate in &mut certificates {
         (certificate.first_used_ms, certificate.last_used_ms) = (0, 0);
     }
@@ -52,7 +52,7 @@ fn by_id(device: &Device) -> Selector {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_everything_keeps_everything() -> Result<()> {
+async fn a_full_restart_preserves_all_state() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     let (good, suspended, revoked) =
         (lab.issue("good").await?, lab.issue("suspended").await?, lab.issue("revoked").await?);
@@ -72,7 +72,7 @@ async fn of_everything_keeps_everything() -> Result<()> {
     }
     lab.change(2, Transition::Reactivate, by_id(&suspended)).await?;
     lab.connect(1, &suspended, "suspended").await?.ping().await?;
-    // The authority's key was kept, sealed: it still signs.
+    // The authority's sealed key survived the restart, and can still sign.
     lab.connect(0, &lab.issue("later").await?, "later").await?.ping().await?;
     lab.cluster.shutdown().await;
     Ok(())

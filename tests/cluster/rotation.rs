@@ -1,4 +1,4 @@
-//! A device gets another certificate, and the one before is revoked: what waits for the device stays.
+//! Certificate rotation: revoking the old certificate as superseded preserves the device's queued messages.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::kept::lasting;
 const PATIENCE: Duration = Duration::from_secs(20);
 
 async fn away(lab: &Lab, expected: f64) -> Result<()> {
-    until(&format!("{expected} kept sessions"), PATIENCE, || async {
+    until(&format!("{expected} offline sessions"), PATIENCE, || async {
         Ok((lab.metric(0, "revoq_broker_sessions_away", "").await? == expected).then_some(()))
     })
     .await
@@ -24,9 +24,9 @@ async fn revoke(lab: &Lab, device: &Device, more: &[&str]) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_wait_for_a_device_whose_certificate_is_superseded() -> Result<()> {
+async fn queued_messages_survive_when_a_certificate_is_superseded() -> Result<()> {
     let lab = Lab::start(3, 1).await?;
-    // A dry run counts the sessions that nodes keep themselves.
+    // The dry run must count sessions that are stored on broker nodes.
     lab.set("sessions", "node").await?;
     let (old, new, newest) = (lab.issue("pump").await?, lab.issue("pump").await?, lab.issue("pump").await?);
     let other = lab.issue("other").await?;
@@ -36,7 +36,7 @@ async fn messages_wait_for_a_device_whose_certificate_is_superseded() -> Result<
     away(&lab, 1.0).await?;
     lab.connect(0, &other, "publisher").await?.publish_acknowledged("commands", "open").await?;
 
-    // A dry run says what a revocation would discard, and that this one would not.
+    // A dry run reports what a plain revocation would discard. Superseding discards nothing.
     let kept = "1 kept session of absent clients would be discarded with 1 waiting message";
     let told = revoke(&lab, &old, &["--dry-run"]).await?;
     ensure!(told.contains(kept), "{told}");
@@ -49,15 +49,15 @@ async fn messages_wait_for_a_device_whose_certificate_is_superseded() -> Result<
     let packet = client.receive().await?;
     ensure!(matches!(&packet, Packet::Publish(publish) if publish.payload == "open"), "{packet:?}");
 
-    // A live connection is cut as by any revocation, and its session waits.
+    // A live connection is cut as with any revocation, but its session is preserved.
     revoke(&lab, &new, &["--reason", "superseded", "--wait"]).await?;
     let end = client.ended().await?;
     ensure!(end == End::Disconnect(ReasonCode::AdministrativeAction), "{end:?}");
-    ensure!(lab.try_connect(0, &new, "again").await?.is_err(), "a superseded certificate is let in");
+    ensure!(lab.try_connect(0, &new, "again").await?.is_err(), "a superseded certificate was accepted");
     let (client, present) = lasting(&lab, &newest).await?;
     ensure!(present, "the session of the live connection is gone");
 
-    // For any other reason nothing is left.
+    // Revoking for any other reason discards the session.
     drop(client);
     away(&lab, 1.0).await?;
     lab.change(0, Transition::Revoke, newest.selector()).await?;

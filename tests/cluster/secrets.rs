@@ -1,4 +1,5 @@
-//! Passwords and tokens of CONNECT: every change of one reaches every node before its fence, and no node repeats any.
+//! Passwords and tokens in CONNECT. Every change reaches all nodes before its fence, and no node discloses a
+//! secret.
 
 use anyhow::{Context, Result, bail, ensure};
 use revoq_broker::ListenerKind;
@@ -12,7 +13,7 @@ use revoq_tests::{Fleet, Plan};
 
 const DEVICE: &str = "pump-7";
 
-/// What a client says, and by what an operator names it.
+/// The CONNECT fields of a password or token, and the kind and name that identify it in `revoqctl`.
 struct Said<'a> {
     kind: &'a str,
     name: &'a str,
@@ -33,7 +34,7 @@ impl Said<'_> {
         Ok((raw, ack.reason))
     }
 
-    /// One at each broker.
+    /// Opens one session on each broker node.
     async fn sessions(&self, fleet: &Fleet) -> Result<Vec<Raw>> {
         let mut all = Vec::new();
         for broker in 0..fleet.brokers() {
@@ -52,7 +53,7 @@ async fn cut(sessions: Vec<Raw>) -> Result<()> {
     Ok(())
 }
 
-/// By itself, or with its device.
+/// Suspends the credential or its device, checks which sessions are cut, and reactivates it.
 async fn suspend(fleet: &Fleet, said: &Said<'_>, kind: &str, name: &str) -> Result<()> {
     let (live, mut others) = (said.sessions(fleet).await?, BYSTANDER.sessions(fleet).await?);
     let done = fleet.revoqctl_ok(&[kind, "suspend", name, "--wait"]).await?;
@@ -79,15 +80,15 @@ async fn revoke_and_delete(fleet: &Fleet, said: &Said<'_>) -> Result<()> {
     fleet.revoqctl_ok(&[kind, "revoke", name, "--wait"]).await?;
     cut(live).await?;
     let again = fleet.revoqctl(&[kind, "reactivate", name]).await?;
-    ensure!(again.code == 4, "revoked for ever: {again:?}");
+    ensure!(again.code == 4, "expected the revocation to be permanent: {again:?}");
     fleet.revoqctl_ok(&[kind, "delete", name, "--wait", "--yes"]).await?;
     let (_, reason) = said.log_in(fleet, 0).await?;
-    ensure!(reason.is_error(), "{kind} is deleted");
+    ensure!(reason.is_error(), "a deleted {kind} was accepted");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn passwords_and_tokens_are_cut_on_every_node_and_told_by_none() -> Result<()> {
+async fn passwords_and_tokens_are_cut_on_every_node_and_never_disclosed() -> Result<()> {
     let fleet = Fleet::start(Plan {
         replicas: 1,
         settings: vec![("client_certificate", "off"), ("anonymous", "refuse")],
@@ -100,8 +101,8 @@ async fn passwords_and_tokens_are_cut_on_every_node_and_told_by_none() -> Result
     set_password(&fleet, BYSTANDER.username, DEVICE, "pencil").await?;
     let created = fleet.revoqctl_ok(&["token", "create", DEVICE, "--output", "json"]).await?;
     let created: serde_json::Value = serde_json::from_str(&created)?;
-    let text = created["text"].as_str().context("a token")?;
-    let id = created["token"]["id"].as_str().context("an id")?;
+    let text = created["text"].as_str().context("no token text")?;
+    let id = created["token"]["id"].as_str().context("no token id")?;
     let password = Said { kind: "password", name: "pump", username: "pump", password: Some("pencil") };
     let token = Said { kind: "token", name: id, username: text, password: None };
     for said in [&password, &token] {
@@ -109,13 +110,13 @@ async fn passwords_and_tokens_are_cut_on_every_node_and_told_by_none() -> Result
         suspend(&fleet, said, "device", DEVICE).await?;
         revoke_and_delete(&fleet, said).await?;
     }
-    // The same token is another device's now: no node takes it for what it was.
+    // The same token now belongs to another device. No node may still associate it with the first.
     fleet.create_token("valve", text).await?;
     let live = token.sessions(&fleet).await?;
     let listed = fleet.sessions().await?.sessions;
     let is_valve = |session: &v1::Session| session.device == "valve" && session.token.len() == 32;
     ensure!(listed.len() == live.len() && listed.iter().all(is_valve), "{listed:#?}");
-    // Whoever mistypes a secret says nearly all of it.
+    // A mistyped secret contains nearly all of the real one, so it must not be logged either.
     for said in
         [Said { username: &format!("{text}x"), ..token }, Said { password: Some("pencils"), ..BYSTANDER }]
     {
@@ -129,7 +130,8 @@ async fn passwords_and_tokens_are_cut_on_every_node_and_told_by_none() -> Result
     Ok(())
 }
 
-/// No log, metric or command has the secret. What they do have shows that they were read; `id` is that of a token.
+/// Checks that no log, metric or command output contains the secret. Each must contain a marker, which proves
+/// that it was read. `id` is a token's identifier.
 async fn is_not_told(fleet: &Fleet, id: &str, secret: &str) -> Result<()> {
     let mut told =
         vec![("DEBUG", fleet.replica_process(0).log()), ("revoq_", fleet.replica_metrics(0).await?)];
@@ -147,15 +149,16 @@ async fn is_not_told(fleet: &Fleet, id: &str, secret: &str) -> Result<()> {
         told.push((expected, fleet.revoqctl_ok(&[arguments, &["--output", "json"]].concat()).await?));
     }
     for (expected, text) in told {
-        ensure!(text.contains(expected), "{expected:?} is not told");
+        ensure!(text.contains(expected), "the output lacks {expected:?}");
         if let Some(line) = text.lines().find(|line| line.contains(secret)) {
-            bail!("a secret is told: {line}");
+            bail!("a secret was disclosed: {line}");
         }
     }
     Ok(())
 }
 
-/// The replica has it in no file. Its log has everything that was ever written, as plain text, and snapshots are made of nothing else.
+/// Checks that no file of the replica contains the secret. The Raft log holds every write in plain text, and
+/// snapshots derive only from it.
 fn is_not_stored(fleet: &Fleet, secret: &str) -> Result<()> {
     let (mut folders, mut bytes, mut is_plain) = (vec![fleet.data(0).to_owned()], 0, false);
     while let Some(folder) = folders.pop() {
@@ -168,11 +171,11 @@ fn is_not_stored(fleet: &Fleet, secret: &str) -> Result<()> {
             let content = std::fs::read(&path)?;
             bytes += content.len();
             let has = |text: &str| content.windows(text.len()).any(|window| window == text.as_bytes());
-            ensure!(!has(secret), "{} has a secret", path.display());
+            ensure!(!has(secret), "{} contains a secret", path.display());
             is_plain |= has(BYSTANDER.username);
         }
     }
-    ensure!(bytes > 10_000, "the replica has stored something: {bytes} bytes");
-    ensure!(is_plain, "what was written would be found");
+    ensure!(bytes > 10_000, "the replica stored only {bytes} bytes");
+    ensure!(is_plain, "a stored username was not found, so the search proves nothing");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Every selector: its dry run counts what is then cut.
+//! For every selector, a dry run counts exactly the sessions that the real change cuts.
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::devices_client::DevicesClient;
@@ -7,7 +7,7 @@ use revoq_proto::v1::{self, Transition};
 use revoq_tests::access::{AUTHORITY, TENANT};
 use revoq_tests::{Client, Device, End, Lab};
 
-/// Two devices that the selector means, one that it does not, each connected to both brokers.
+/// The devices that a selector matches, and one that it does not match.
 struct Scene {
     meant: Vec<Device>,
     other: Device,
@@ -24,7 +24,7 @@ async fn connect_all(lab: &Lab, scene: &Scene) -> Result<(Vec<Client>, Vec<Clien
     Ok((meant, others))
 }
 
-/// Dry run, then suspension: the counts agree, those that are meant end, the others live.
+/// Performs a dry run and then the suspension. The counts must agree, and only the selected sessions may end.
 async fn check(lab: &Lab, scene: &Scene, selector: Selector) -> Result<()> {
     let (meant, mut others) = connect_all(lab, scene).await.with_context(|| format!("{selector:?}"))?;
     let dry = lab.transition(1, Transition::Suspend, selector.clone(), true).await?;
@@ -53,7 +53,7 @@ async fn check(lab: &Lab, scene: &Scene, selector: Selector) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_one_certificate_or_device() -> Result<()> {
+async fn certificate_and_device_selectors_cut_what_the_dry_run_counts() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     let scene = Scene { meant: vec![lab.issue("one").await?], other: lab.issue("other").await? };
     let certificate = &scene.meant[0].certificate;
@@ -78,7 +78,7 @@ async fn of_one_certificate_or_device() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_many() -> Result<()> {
+async fn label_time_and_authority_selectors_cut_what_the_dry_run_counts() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     let label = v1::Label { key: "site".into(), value: "north".into() };
     let mut devices = DevicesClient::new(lab.channel(0)?);
@@ -110,7 +110,7 @@ async fn of_many() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_a_tenant() -> Result<()> {
+async fn the_tenant_selector_cuts_what_the_dry_run_counts() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     let channel = lab.channel(0)?;
     let tenant = "acme";

@@ -1,4 +1,4 @@
-//! Sessions as an operator sees and ends them, and what a broker tells about itself.
+//! Listing and disconnecting sessions, and a broker node's health endpoints.
 
 use anyhow::{Result, ensure};
 use revoq_proto::v1::selector::Selector;
@@ -8,7 +8,7 @@ use revoq_tests::process::run;
 use revoq_tests::{End, Lab};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn are_listed_and_disconnected_on_every_node_without_denying_anything() -> Result<()> {
+async fn sessions_are_listed_and_disconnected_on_every_node_without_a_denial() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     let (one, other) = (lab.issue("one").await?, lab.issue("other").await?);
     let mut ended = Vec::new();
@@ -27,7 +27,7 @@ async fn are_listed_and_disconnected_on_every_node_without_denying_anything() ->
         selector: Some(v1::Selector { selector: Some(selector) }),
         client_id: String::new(),
     };
-    // Through a replica that most likely serves neither broker and does not lead.
+    // Use a replica that is probably not the leader and serves neither broker node.
     let answer = SessionsClient::new(lab.channel(2)?).disconnect(request).await?.into_inner();
     ensure!(answer.sessions.iter().map(|node| node.sessions).sum::<u64>() == 2, "{answer:?}");
     for client in ended {
@@ -62,15 +62,15 @@ async fn a_broker_is_ready_only_while_its_view_is_fresh() -> Result<()> {
 
     lab.cluster.stop_replica(0).await;
     revoq_tests::until(
-        "it turns unready when its lease ends",
+        "the node becomes unready after its lease",
         std::time::Duration::from_secs(20),
         || async { Ok((http(address, "/readyz").await?.0 == "503").then_some(())) },
     )
     .await?;
-    ensure!(http(address, "/healthz").await?.0 == "200", "it lives");
+    ensure!(http(address, "/healthz").await?.0 == "200", "the liveness check failed");
     let end = client.ended().await?;
-    ensure!(matches!(end, End::Disconnect(_)), "after the grace nobody is served: {end:?}");
-    ensure!(lab.try_connect(0, &device, "again").await?.is_err(), "a stale view lets nobody in");
+    ensure!(matches!(end, End::Disconnect(_)), "expected DISCONNECT after the grace period: {end:?}");
+    ensure!(lab.try_connect(0, &device, "again").await?.is_err(), "a stale view accepted a client");
 
     lab.cluster.start_replica(0).await?;
     lab.cluster.wait_ready().await?;

@@ -5,7 +5,7 @@ use revoq_mqtt::Version;
 use revoq_tests::{Client, End, Lab};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requiring_certificates_cuts_the_sessions_without_one_and_no_other() -> Result<()> {
+async fn requiring_certificates_cuts_only_the_sessions_without_one() -> Result<()> {
     let lab = Lab::start(3, 2).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("with").await?;
@@ -28,11 +28,11 @@ async fn requiring_certificates_cuts_the_sessions_without_one_and_no_other() -> 
     }
     for broker in 0..2 {
         let again = Client::connect(lab.broker(broker), lab.tls(None)?, Version::V5, "again").await?;
-        ensure!(again.is_err(), "a client without a certificate was let in at broker {broker}");
+        ensure!(again.is_err(), "a client without a certificate was accepted by broker {broker}");
     }
     lab.set("client_certificate", "off").await?;
     let open = Client::connect(lab.broker(0), lab.tls(None)?, Version::V5, "open").await?;
-    ensure!(open.is_ok(), "off lets everybody in");
+    ensure!(open.is_ok(), "a client was refused although certificates are off");
     for client in &mut with {
         client.ping().await?;
     }

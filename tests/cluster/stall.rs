@@ -1,4 +1,4 @@
-//! Peers that stall: they linger nowhere and delay nobody.
+//! Stalled clients are disconnected promptly, and do not delay other clients.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ async fn a_client_that_never_reads_is_reset_within_the_deadline() -> Result<()> 
     let selector = Selector::Fingerprint(deaf.certificate.fingerprint.clone());
     let started = Instant::now();
     lab.change(0, Transition::Suspend, selector).await?;
-    // Reading would help it: only watch the socket for the reset.
+    // Reading would unblock the broker's writes, so only poll the socket for the reset.
     let tcp = socket.get_ref().0;
     let reset = revoq_tests::until("the socket is reset", deadline + Duration::from_secs(5), || async {
         let ready = tcp.ready(Interest::READABLE | Interest::WRITABLE).await?;
@@ -41,14 +41,14 @@ async fn a_client_that_never_reads_is_reset_within_the_deadline() -> Result<()> 
     Ok(())
 }
 
-/// The median time in which a good client connects.
+/// Returns the median time that a valid client takes to connect.
 async fn connect_time(lab: &Lab, device: &revoq_tests::Device) -> Result<Duration> {
     let mut times = Vec::new();
     for n in 0..15 {
         let tls = lab.tls(Some(&device.leaf))?;
         let started = Instant::now();
         let client = Client::connect(lab.broker(0), tls, Version::V311, &format!("good-{n}")).await?;
-        client.ok().context("a good client is let in")?;
+        client.ok().context("a valid client was refused")?;
         times.push(started.elapsed());
     }
     times.sort();
@@ -63,14 +63,14 @@ async fn a_thousand_half_open_handshakes_do_not_delay_a_good_one() -> Result<()>
     let mut half_open = Vec::new();
     for _ in 0..1_000 {
         let mut stream = TcpStream::connect(lab.broker(0)).await?;
-        // The first bytes of a ClientHello whose rest never comes.
+        // Send the start of a `ClientHello`, and never the rest.
         stream.write_all(&[0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00]).await?;
         half_open.push(stream);
     }
     let beside = connect_time(&lab, &good).await?;
     ensure!(
         beside <= alone + Duration::from_millis(100),
-        "{beside:?} beside 1,000 half-open ones, {alone:?} alone"
+        "{beside:?} with 1,000 half-open handshakes, {alone:?} without"
     );
     drop(half_open);
     lab.cluster.shutdown().await;

@@ -1,5 +1,5 @@
-//! A fleet whose devices all have passwords comes back at once: everybody gets in, and live sessions hardly notice. Devices that
-//! are suspended come back again and again: to refuse them costs no more than to let them in.
+//! Reconnect storms with passwords. When all devices reconnect at once, all are accepted and live sessions
+//! are barely delayed. Refusing a suspended device costs no more CPU time than accepting it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,11 +17,11 @@ use tokio::runtime::Builder;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-/// Clients that are on their way at a time: more would stand in the kernel's queue.
+/// The maximum number of concurrent connection attempts. More would only wait in the listen backlog.
 const ON_THE_WAY: usize = 2_000;
-/// Passwords that are set at a time.
+/// The number of passwords that are set concurrently.
 const COMMANDS: usize = 64;
-/// Between two messages of the session that is live meanwhile.
+/// The pause between messages of the live session.
 const PAUSE: Duration = Duration::from_millis(5);
 
 async fn log_in(fleet: &Fleet, username: &str) -> Result<Raw> {
@@ -30,7 +30,7 @@ async fn log_in(fleet: &Fleet, username: &str) -> Result<Raw> {
     Ok(raw)
 }
 
-/// Connects, and returns the answer.
+/// Connects, and returns the reason code of CONNACK.
 async fn ask(fleet: &Fleet, username: &str) -> Result<(Raw, ReasonCode)> {
     let stream = open(ListenerKind::Tls, fleet.broker(0), fleet.tls(None)?).await?;
     let mut raw = Raw::new(stream, Version::V311);
@@ -41,12 +41,12 @@ async fn ask(fleet: &Fleet, username: &str) -> Result<(Raw, ReasonCode)> {
     Ok((raw, ack.reason))
 }
 
-/// Devices with a password each, the last of them called `pump-{last}`.
+/// Starts a cluster with the devices `pump-0` to `pump-{last}`, each with a password.
 async fn fleet_with_passwords(last: usize) -> Result<Arc<Fleet>> {
     revoq_proto::open_files::raise_limit();
     let settings = vec![("client_certificate", "off"), ("anonymous", "refuse")];
     let fleet = Arc::new(Fleet::start(Plan { replicas: 1, brokers: 1, settings, ..Plan::default() }).await?);
-    // One salt for all: the node doesn't know that, and hashes each.
+    // All devices share one verifier. The node does not exploit that, and hashes each password.
     let verifier = scram::verifier("pencil")?;
     let limit = Arc::new(Semaphore::new(COMMANDS));
     let mut setting = JoinSet::new();
@@ -63,8 +63,8 @@ async fn fleet_with_passwords(last: usize) -> Result<Arc<Fleet>> {
     Ok(fleet)
 }
 
-/// How long messages of a live session take, until `end`. It has a thread of its own, so that it waits for the node and not for
-/// the other clients.
+/// Measures a live session's round-trip times until `end` is set, and returns them sorted. Runs on a
+/// dedicated thread, so that the other clients do not add to the times.
 async fn talk(fleet: Arc<Fleet>, username: String, mut end: watch::Receiver<bool>) -> Result<Vec<Duration>> {
     let mut raw = log_in(&fleet, &username).await?;
     raw.subscribe_at("live", QoS::AtMostOnce).await?;
@@ -82,8 +82,8 @@ async fn talk(fleet: Arc<Fleet>, username: String, mut end: watch::Receiver<bool
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fleet_with_passwords_comes_back_at_once() -> Result<()> {
-    // Of the few messages of the short run, p99 is the slowest.
+async fn a_reconnect_storm_with_passwords_barely_delays_live_sessions() -> Result<()> {
+    // The short run has so few samples that p99 is the maximum.
     let (devices, limit_ms) =
         if std::env::var_os("REVOQ_LONG").is_some() { (15_000, 50) } else { (500, 250) };
     let fleet = fleet_with_passwords(devices).await?;
@@ -108,23 +108,23 @@ async fn a_fleet_with_passwords_comes_back_at_once() -> Result<()> {
     let took = begun.elapsed();
     ended.send_replace(true);
     let live = live.join().map_err(|_| anyhow!("the live session panicked"))??;
-    let p99 = live.get(live.len() * 99 / 100).copied().context("the live session spoke")?;
+    let p99 = live.get(live.len() * 99 / 100).copied().context("the live session has no samples")?;
     println!(
-        "{devices} devices were in after {took:.1?}; a live session's p99 was {p99:.1?} of {}",
+        "{devices} devices connected in {took:.1?}; the live session's p99 was {p99:.1?} of {} samples",
         live.len()
     );
-    ensure!(sessions.len() == devices, "{} are in", sessions.len());
-    ensure!(p99 < Duration::from_millis(limit_ms), "live sessions noticed: {p99:?}");
+    ensure!(sessions.len() == devices, "only {} devices connected", sessions.len());
+    ensure!(p99 < Duration::from_millis(limit_ms), "the live session's p99 is too high: {p99:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn to_refuse_a_suspended_device_costs_no_more_than_to_let_it_in() -> Result<()> {
+async fn refusing_a_suspended_device_costs_no_more_than_accepting_it() -> Result<()> {
     const DEVICES: usize = 20;
     const ROUNDS: usize = 25;
     let fleet = fleet_with_passwords(DEVICES - 1).await?;
     let node = fleet.broker_process(0);
-    // All come once, so that the node knows the passwords.
+    // The first pass warms the node's password cache.
     let mut costs = Vec::new();
     for expected in [ReasonCode::Success, ReasonCode::Success, ReasonCode::NotAuthorized] {
         if expected != ReasonCode::Success {
@@ -137,8 +137,8 @@ async fn to_refuse_a_suspended_device_costs_no_more_than_to_let_it_in() -> Resul
         }
         costs.push(node.processor_time().await? - before);
     }
-    println!("{} connections each, first, again, and refused: {costs:.1?}", DEVICES * ROUNDS);
-    // What is measured is not steady to the percent.
-    ensure!(costs[2] < costs[1].mul_f64(1.2), "refused {:?}, let in {:?}", costs[2], costs[1]);
+    println!("{} connections per pass (cold, warm, refused): {costs:.1?}", DEVICES * ROUNDS);
+    // Allow 20% for measurement noise.
+    ensure!(costs[2] < costs[1].mul_f64(1.2), "refused {:?}, accepted {:?}", costs[2], costs[1]);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! A resumed handshake restores the old identity without asking the verifier, so the same verdict runs after it.
+//! TLS session tickets. A resumed handshake restores the client's identity without calling the certificate
+//! verifier, so the broker repeats the same check afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +16,16 @@ use rustls::{ClientConfig, HandshakeKind, SupportedProtocolVersion};
 
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// Connects to a broker, and has a ticket afterwards.
+/// Connects to a broker node, and stores a session ticket in `tls`.
 async fn take_ticket(lab: &Lab, broker: usize, tls: &Arc<ClientConfig>) -> Result<Client> {
     let attempt = Client::connect(lab.broker(broker), tls.clone(), Version::V5, "taker").await?;
     let mut client = attempt.map_err(|refused| anyhow::anyhow!("refused at broker {broker}: {refused:?}"))?;
-    // Tickets of TLS 1.3 come after the handshake: they are there once an answer was read.
+    // TLS 1.3 sends tickets after the handshake. They have arrived once a response has been read.
     client.ping().await?;
     Ok(client)
 }
 
-/// Whether the handshake is resumed, and what comes of it.
+/// Connects, and returns whether the handshake was resumed and the result of the attempt.
 async fn arrive(
     lab: &Lab,
     broker: usize,
@@ -48,7 +49,7 @@ async fn comes_back(
 ) -> Result<()> {
     let what = format!("{kind:?}-{transition:?}-{:?}", version.version);
     let credential = Credential::new(lab, kind, &what).await?;
-    // A ticket for each broker, from the other: in TLS 1.3 it is of use once.
+    // TLS 1.3 tickets are single-use, so get one for each broker node, issued by the other node.
     let tickets = [credential.tls(lab, &[version])?, credential.tls(lab, &[version])?];
     for (broker, tls) in tickets.iter().enumerate() {
         let (_, let_in) = arrive(lab, 1 - broker, &credential, tls).await?;
@@ -73,9 +74,9 @@ async fn comes_back(
     Ok(())
 }
 
-/// What is revoked is refused in a full handshake already. Everything else is told in CONNACK.
+/// A revoked certificate is refused during a full handshake. Every other case is refused in CONNACK.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ticket_lets_in_nobody_who_was_suspended_or_revoked() -> Result<()> {
+async fn a_ticket_does_not_admit_a_suspended_or_revoked_credential() -> Result<()> {
     let lab = Lab::start(1, 2).await?;
     lab.set("client_certificate", "optional").await?;
     for version in rustls::ALL_VERSIONS {
@@ -90,7 +91,7 @@ async fn a_ticket_lets_in_nobody_who_was_suspended_or_revoked() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ticket_taken_while_certificates_were_off_is_of_no_use_once_they_are_required() -> Result<()> {
+async fn a_ticket_issued_without_a_certificate_is_refused_once_certificates_are_required() -> Result<()> {
     let lab = Lab::start(1, 2).await?;
     for version in rustls::ALL_VERSIONS {
         lab.set("client_certificate", "off").await?;
@@ -99,7 +100,7 @@ async fn a_ticket_taken_while_certificates_were_off_is_of_no_use_once_they_are_r
         lab.set("client_certificate", "required").await?;
         for broker in 0..2 {
             let again = Client::connect(lab.broker(broker), tls.clone(), Version::V5, "again").await?;
-            ensure!(again.is_err(), "{version:?}: let in without a certificate at broker {broker}");
+            ensure!(again.is_err(), "{version:?}: accepted without a certificate by broker {broker}");
         }
     }
     lab.cluster.shutdown().await;
@@ -107,25 +108,25 @@ async fn a_ticket_taken_while_certificates_were_off_is_of_no_use_once_they_are_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_replaced_and_the_new_ones_are_shared() -> Result<()> {
+async fn ticket_keys_are_rotated_and_shared_between_nodes() -> Result<()> {
     let lab = Lab::start(1, 2).await?;
     let device = lab.issue("device").await?;
-    // Each holds a ticket under the keys of the beginning, and is used once.
+    // Each configuration holds a ticket under the initial keys, and is used once.
     let mut old = Vec::new();
     for n in 0..40 {
         let tls = lab.tls(Some(&device.leaf))?;
         take_ticket(&lab, n % 2, &tls).await?;
         old.push(tls);
     }
-    ensure!(take_ticket(&lab, 1, &old.pop().context("40 were taken")?).await?.is_resumed());
+    ensure!(take_ticket(&lab, 1, &old.pop().context("no ticket is left")?).await?.is_resumed());
     lab.set("ticket_rotation", "1s").await?;
     let mut broker = 0;
-    until("an old ticket opens nothing any more", WITHIN, || {
+    until("old tickets no longer resume", WITHIN, || {
         broker = 1 - broker;
         let ticket = old.pop();
         let lab = &lab;
         async move {
-            let ticket = ticket.context("tickets are left")?;
+            let ticket = ticket.context("no ticket is left")?;
             tokio::time::sleep(Duration::from_millis(250)).await;
             Ok((!take_ticket(lab, broker, &ticket).await?.is_resumed()).then_some(()))
         }
@@ -134,13 +135,13 @@ async fn keys_are_replaced_and_the_new_ones_are_shared() -> Result<()> {
     lab.set("ticket_rotation", "1h").await?;
     let tls = lab.tls(Some(&device.leaf))?;
     take_ticket(&lab, 0, &tls).await?;
-    ensure!(take_ticket(&lab, 1, &tls).await?.is_resumed(), "the new keys are shared");
+    ensure!(take_ticket(&lab, 1, &tls).await?.is_resumed(), "the new keys are not shared");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revoked_authority_takes_all_tickets_with_it() -> Result<()> {
+async fn revoking_an_authority_invalidates_all_tickets() -> Result<()> {
     let lab = Lab::start(1, 2).await?;
     for version in rustls::ALL_VERSIONS {
         let name = format!("{:?}", version.version).to_lowercase().replace('_', "-");
@@ -149,7 +150,7 @@ async fn a_revoked_authority_takes_all_tickets_with_it() -> Result<()> {
         let lost = lab.issue_by(&authority, &format!("lost-{name}")).await?;
         let kept = lab.issue(&format!("kept-{name}")).await?;
         let lost = mqtt::tls(&lab.root, Some(&lost.leaf), &[version])?;
-        // One ticket for each broker: it is of use once.
+        // One ticket for each broker node, because tickets are single-use.
         let kept = [mqtt::tls(&lab.root, Some(&kept.leaf), &[version])?, lab.tls(Some(&kept.leaf))?];
         take_ticket(&lab, 0, &lost).await?;
         for tls in &kept {
@@ -157,24 +158,25 @@ async fn a_revoked_authority_takes_all_tickets_with_it() -> Result<()> {
         }
         let selector = Selector::Authority(AuthorityName { tenant: TENANT.into(), name: authority });
         lab.change(0, Transition::Revoke, selector).await?;
-        // The keys were replaced by a change of their own, at the revision after.
+        // The keys are rotated by a separate change at the next revision. The fence of a later change covers
+        // it.
         lab.set("will_on_cut", "true").await?;
         for (broker, tls) in kept.iter().enumerate() {
             let again = Client::connect(lab.broker(broker), lost.clone(), Version::V5, "again").await?;
-            ensure!(again.is_err(), "{version:?}: let in by a revoked authority at broker {broker}");
+            ensure!(again.is_err(), "{version:?}: broker {broker} accepted a revoked authority");
             let full = take_ticket(&lab, broker, tls).await?;
-            ensure!(!full.is_resumed(), "{version:?}: a ticket from before opens at broker {broker}");
+            ensure!(!full.is_resumed(), "{version:?}: an old ticket resumed at broker {broker}");
         }
     }
     lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// CONNECT of MQTT 3.1.1, with which a ticket of TLS 1.3 comes, and DISCONNECT, for `printf`.
+/// An MQTT 3.1.1 CONNECT and DISCONNECT, escaped for `printf`. The TLS 1.3 ticket arrives with the response.
 const CONNECT: &str = r"\020\015\000\004MQTT\004\002\000\074\000\001a\340\000";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_are_told_that_a_ticket_is_good_for_two_rotations() -> Result<()> {
+async fn the_ticket_lifetime_hint_is_two_rotation_periods() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     for (rotation, seconds) in [("6h", 43_200), ("1h", 7_200)] {

@@ -1,4 +1,4 @@
-//! Tokens as an operator gives them out: until when they hold, and that nothing else looks the same.
+//! Device tokens: expiry, validation, and uniqueness among tokens and usernames.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{ReasonCode, Version};
@@ -12,19 +12,19 @@ async fn log_in(lab: &Lab, broker: usize, token: &str) -> Result<Result<Client, 
     Client::connect_with(lab.broker(broker), lab.tls(None)?, login(Version::V5, token, None)?).await
 }
 
-/// It is let in.
+/// Logs in, and expects the token to be accepted.
 async fn session(lab: &Lab, broker: usize, token: &str) -> Result<Client> {
     let attempt = log_in(lab, broker, token).await?;
     attempt.map_err(|refused| anyhow::anyhow!("{token} is refused at broker {broker}: {refused:?}"))
 }
 
-/// Gives a device of that tenant the token `text`, by the command line.
+/// Creates the token `text` for a device of `tenant`, using `revoqctl`.
 async fn create(lab: &Lab, tenant: &str, text: &str) -> Result<Done> {
     std::fs::write(lab.folder().join("token"), format!("{text}\n"))?;
     lab.revoqctl(&["token", "create", "meter", "--token-file", "token", "--tenant", tenant]).await
 }
 
-/// Gives a device of that tenant a username with a password, by the command line.
+/// Sets a username and password for a device of `tenant`, using `revoqctl`.
 async fn name(lab: &Lab, tenant: &str, username: &str) -> Result<Done> {
     std::fs::write(lab.folder().join("password"), "pencil")?;
     let of = ["password", "set", username, "--device", "kiosk", "--tenant", tenant];
@@ -32,7 +32,7 @@ async fn name(lab: &Lab, tenant: &str, username: &str) -> Result<Done> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sessions_end_with_their_token() -> Result<()> {
+async fn sessions_end_when_their_token_expires() -> Result<()> {
     let lab = Lab::start(1, 2).await?;
     lab.set("client_certificate", "off").await?;
     lab.create_token("meter", "lasting-token").await?;
@@ -50,7 +50,7 @@ async fn sessions_end_with_their_token() -> Result<()> {
     for client in short {
         let end = client.ended().await?;
         ensure!(end == End::Disconnect(ReasonCode::NotAuthorized), "{end:?}");
-        ensure!(now_ms()? >= end_ms, "it ended before its time");
+        ensure!(now_ms()? >= end_ms, "the session ended before the token expired");
     }
     for broker in 0..2 {
         let again = log_in(&lab, broker, "short-token").await?.map(drop);
@@ -62,7 +62,7 @@ async fn sessions_end_with_their_token() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_that_cannot_be_is_refused_with_its_remedy() -> Result<()> {
+async fn an_invalid_token_is_refused_with_a_remedy() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     for (until, remedy) in [
         ("soon", "how long from now (90d)"),
@@ -83,14 +83,14 @@ async fn a_token_that_cannot_be_is_refused_with_its_remedy() -> Result<()> {
     let missing = lab.revoqctl(&["token", "create", "meter", "--token-file", "no-such-file"]).await?;
     ensure!(missing.code == 1 && missing.err.contains("no-such-file"), "{missing:?}");
     let device = lab.revoqctl(&["device", "show", "meter"]).await?;
-    ensure!(device.code == 3, "something was left behind: {device:?}");
+    ensure!(device.code == 3, "a failed command created the device: {device:?}");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// Of two tenants, each of which has its own usernames.
+/// Usernames are scoped to a tenant, but a token must be unique in the whole cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_is_nothing_else_in_any_tenant() -> Result<()> {
+async fn a_token_cannot_equal_a_token_or_username_of_any_tenant() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "off").await?;
     lab.revoqctl_ok(&["tenant", "create", "acme"]).await?;
@@ -108,14 +108,14 @@ async fn a_token_is_nothing_else_in_any_tenant() -> Result<()> {
             refused(create(&lab, tenant, &username).await?, "it is a username that has a password")?;
         }
         session(&lab, 0, &token).await?.ping().await?;
-        ensure!(name(&lab, other, &username).await?.code == 0, "usernames are of their tenant");
+        ensure!(name(&lab, other, &username).await?.code == 0, "usernames collide across tenants");
     }
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_a_token_and_a_username_that_race_one_stays() -> Result<()> {
+async fn exactly_one_of_a_racing_token_and_username_is_created() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     for n in 0..50 {
         let text = format!("racing-{n}");

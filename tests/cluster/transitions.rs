@@ -10,7 +10,7 @@ use tonic::Code;
 const TRANSITIONS: [Transition; 4] =
     [Transition::Suspend, Transition::Reactivate, Transition::Revoke, Transition::Delete];
 
-/// From a state, by a transition: the state after it, or the code of the refusal.
+/// For each state, the result of each of [`TRANSITIONS`]: the new state or the error code.
 const TABLE: [(State, [Result<State, Code>; 4]); 5] = {
     use State::{Active, Deleted, Inactive, Revoked, Suspended};
     const ILLEGAL: Result<State, Code> = Err(Code::FailedPrecondition);
@@ -24,7 +24,7 @@ const TABLE: [(State, [Result<State, Code>; 4]); 5] = {
     ]
 };
 
-/// Whatever is no certificate is gone when it is deleted.
+/// Adjusts a table entry for passwords and tokens, which no longer exist once deleted.
 fn expected(kind: Kind, from: State, result: Result<State, Code>) -> Result<State, Code> {
     match (kind, from) {
         (Kind::Password | Kind::Token, State::Deleted) => Err(Code::NotFound),
@@ -78,8 +78,8 @@ async fn check(
             ensure!(status.code() == code, "{what}: {status:?}");
             let message = status.message().to_lowercase();
             let names_it = code == Code::NotFound || message.contains(&format!("{from:?}").to_lowercase());
-            ensure!(names_it, "{what} does not name the state that it is in: {message}");
-            ensure!(code == Code::NotFound || now == Ok(from), "{what} changed it to {now:?}");
+            ensure!(names_it, "{what} does not name the current state: {message}");
+            ensure!(code == Code::NotFound || now == Ok(from), "{what} changed the state to {now:?}");
         }
         (expected, result) => anyhow::bail!("{what}: expected {expected:?}, got {result:?}"),
     }
@@ -87,7 +87,7 @@ async fn check(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_pair_of_state_and_transition() -> Result<()> {
+async fn every_state_and_transition_pair_matches_the_table() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     for kind in Kind::ALL {

@@ -1,4 +1,4 @@
-//! What holds for TLS holds for every transport of MQTT.
+//! The guarantees for MQTT over TLS hold on every transport.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use revoq_tests::transports::{self, Wire};
 use revoq_tests::{Client, End, Lab};
 use rustls::ClientConfig;
 
-/// Those that show a certificate.
+/// The transports on which a client can present a certificate.
 const SECURE: [ListenerKind; 3] = [ListenerKind::Tls, ListenerKind::SecureWebSocket, ListenerKind::Quic];
 
 async fn connect(
@@ -25,7 +25,7 @@ async fn connect(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_passes_from_each_to_each() -> Result<()> {
+async fn messages_pass_between_every_pair_of_transports() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.set("client_certificate", "optional").await?;
     let device = lab.issue("device").await?;
@@ -62,7 +62,7 @@ async fn a_message_passes_from_each_to_each() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_suspension_cuts_every_transport_and_its_tickets_are_of_no_use() -> Result<()> {
+async fn a_suspension_cuts_every_transport_and_blocks_resumption() -> Result<()> {
     let lab = Lab::start(1, 2).await?;
     let (victim, bystander) = (lab.issue("victim").await?, lab.issue("bystander").await?);
     let mut sessions = Vec::new();
@@ -71,7 +71,7 @@ async fn a_suspension_cuts_every_transport_and_its_tickets_are_of_no_use() -> Re
         for broker in 0..2 {
             let tls = lab.tls(Some(&victim.leaf))?;
             let mut client = connect(&lab, broker, kind, &tls, "victim").await?;
-            // Tickets come after the handshake: they are there once an answer was read.
+            // Tickets are sent after the handshake. They have arrived once a response has been read.
             client.ping().await?;
             sessions.push((client, tls, kind, broker));
             let other = lab.tls(Some(&bystander.leaf))?;
@@ -86,7 +86,7 @@ async fn a_suspension_cuts_every_transport_and_its_tickets_are_of_no_use() -> Re
         ensure!(end == End::Disconnect(ReasonCode::AdministrativeAction), "{kind:?}: {end:?}");
         let address = lab.address(broker, kind)?;
         let again = transports::connect(kind, address, &tls, Version::V5, "again").await?;
-        ensure!(again.is_err(), "{kind:?}: a ticket let a suspended certificate in");
+        ensure!(again.is_err(), "{kind:?}: a ticket admitted a suspended certificate");
     }
     for client in &mut others {
         client.ping().await?;
@@ -117,7 +117,7 @@ async fn requiring_certificates_cuts_every_transport_without_one() -> Result<()>
         let end = client.ended().await?;
         ensure!(end == End::Disconnect(ReasonCode::NotAuthorized), "{kind:?}: {end:?}");
         let again = transports::connect(kind, lab.address(0, kind)?, &without, Version::V5, "again").await?;
-        ensure!(again.is_err(), "{kind:?}: let in without a certificate");
+        ensure!(again.is_err(), "{kind:?}: accepted without a certificate");
     }
     for client in &mut kept {
         client.ping().await?;

@@ -1,4 +1,4 @@
-//! `revoqctl watch`: events on the command line, as they happen, across the restart of the replica that it watches.
+//! `revoqctl watch` streams events, including across a restart of the replica that it is connected to.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// Starts `revoqctl watch` as the first administrator: of the replicas it asks the first one first.
+/// Starts `revoqctl watch` as the first administrator. The command tries replica 0 first.
 fn watch(lab: &Lab, arguments: &[&str]) -> Result<Talker> {
     let mut command = Command::new(binary("revoqctl")?);
     command.args(["--output", "json", "watch"]).args(arguments);
@@ -21,13 +21,13 @@ fn watch(lab: &Lab, arguments: &[&str]) -> Result<Talker> {
     Talker::start(&mut command)
 }
 
-/// Suspends or reactivates through replica `n`; the revision.
+/// Suspends or reactivates the device through replica `n`, and returns the revision.
 async fn change(lab: &Lab, n: usize, device: &Device, transition: Transition) -> Result<u64> {
     let selector = Selector::Fingerprint(device.certificate.fingerprint.clone());
     Ok(lab.transition(n, transition, selector, false).await?.revision)
 }
 
-/// Two changes through replica `n`.
+/// Suspends and reactivates the device through replica `n`, and returns both revisions.
 async fn changes(lab: &Lab, n: usize, device: &Device) -> Result<[u64; 2]> {
     Ok([
         change(lab, n, device, Transition::Suspend).await?,
@@ -35,7 +35,7 @@ async fn changes(lab: &Lab, n: usize, device: &Device) -> Result<[u64; 2]> {
     ])
 }
 
-/// Revision and action of each event that was shown.
+/// Returns the revision and action of each printed event.
 fn shown(talker: &Talker) -> Result<Vec<(u64, String)>> {
     let read = |line: &String| {
         let event: Value = serde_json::from_str(line)?;
@@ -54,7 +54,7 @@ async fn events_are_shown_in_order_and_once_across_a_restart_of_their_replica() 
     let mut lab = Lab::start(3, 1).await?;
     let device = lab.issue("pump").await?;
     let before = change(&lab, 0, &device, Transition::Suspend).await?;
-    // From a revision on, and not from now on: a process may start after the next change.
+    // Start from an explicit revision, because the process may not connect until after the next change.
     let mut silent = watch(&lab, &["--after", &before.to_string()])?;
     let mut past = watch(&lab, &["--after", &(before - 1).to_string()])?;
     hear(&mut past, before).await?;
@@ -76,15 +76,15 @@ async fn events_are_shown_in_order_and_once_across_a_restart_of_their_replica() 
         hear(talker, last).await?;
     }
     let seen = shown(&past)?;
-    ensure!(seen.is_sorted_by(|one, next| one.0 < next.0), "in order and once: {seen:?}");
+    ensure!(seen.is_sorted_by(|one, next| one.0 < next.0), "events are out of order or repeated: {seen:?}");
     let times = |revision: &u64| seen.iter().filter(|(shown, _)| shown == revision).count();
     ensure!(expected.iter().all(|revision| times(revision) == 1), "{expected:?} in {seen:?}");
-    // Whoever began later has seen the same from there on.
+    // Watchers that started later saw the same events from their starting revision on.
     let from =
         |first: u64| seen.iter().filter(move |(revision, _)| *revision >= first).cloned().collect::<Vec<_>>();
-    ensure!(shown(&silent)? == from(reactivated), "{:?} is not the end of {seen:?}", shown(&silent)?);
-    ensure!(shown(&idle)? == from(reactivated + 1), "{:?} is not the end of {seen:?}", shown(&idle)?);
-    // And so does who reads it all from the rows, at a replica that was not there all the time.
+    ensure!(shown(&silent)? == from(reactivated), "{:?} is not a suffix of {seen:?}", shown(&silent)?);
+    ensure!(shown(&idle)? == from(reactivated + 1), "{:?} is not a suffix of {seen:?}", shown(&idle)?);
+    // So does a watcher that reads the stored history from the replica that was down for a while.
     let mut again = watch(&lab, &["--after", &(before - 1).to_string()])?;
     hear(&mut again, last).await?;
     ensure!(shown(&again)? == seen, "{:?} is not {seen:?}", shown(&again)?);
@@ -93,14 +93,14 @@ async fn events_are_shown_in_order_and_once_across_a_restart_of_their_replica() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_now_on_misses_nothing_when_its_replica_goes_away_before_the_first_event() -> Result<()> {
+async fn a_watch_misses_nothing_when_its_replica_stops_before_the_first_event() -> Result<()> {
     let mut lab = Lab::start(3, 0).await?;
     let device = lab.issue("pump").await?;
-    // No count, because a new leader may rotate the ticket keys, which is an event too.
+    // Omit `--count`, because a new leader may rotate the ticket keys, which is an event too.
     let mut talker = watch(&lab, &[])?;
-    // It says nothing: that it watches is seen in what its replica counts.
+    // The command prints nothing on startup, so use the replica's metrics to detect the watch.
     let calls = format!("http://{}/metrics", lab.cluster.layout().replicas[0].http);
-    revoq_tests::until("it watches", WITHIN, || async {
+    revoq_tests::until("the watch has started", WITHIN, || async {
         let done = revoq_tests::process::run("curl", ["-sSf", "--max-time", "10", &calls]).await?;
         Ok(done.out.contains(r#"service="revoq.v1.Credentials",method="Watch"} 1"#).then_some(()))
     })

@@ -1,4 +1,5 @@
-//! What `policy apply own-topics` promises: no device reads or writes what is another's, by whichever way MQTT has.
+//! The guarantee of `policy apply own-topics`: no MQTT feature lets a device read or write another device's
+//! topics.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::{client, connect, message, publish, subscribe};
 
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 
-/// Filters that match a topic of the pump, or of everybody.
+/// Filters that match the pump's topics, or the topics of all devices.
 const FILTERS: &[&str] = &[
     "devices/pump/#",
     "devices/pump/secret",
@@ -27,7 +28,8 @@ const FILTERS: &[&str] = &[
     "$SYS/#",
 ];
 
-/// A pump, a thief at another broker, and a service that sees all.
+/// A cluster with three devices: a pump, a thief that tries to use the pump's topics, and a service that may
+/// use all topics.
 struct Site {
     lab: Lab,
     pump: Device,
@@ -49,7 +51,7 @@ impl Site {
     async fn service(&self, filter: &str) -> Result<Raw> {
         let mut service = client(&self.lab, 0, &self.service, connect(Version::V5, "service")?).await?;
         let granted = subscribe(&mut service, filter, QoS::ExactlyOnce).await?;
-        ensure!(granted == ReasonCode::GrantedQos2, service.failed("it may see all"));
+        ensure!(granted == ReasonCode::GrantedQos2, service.failed("the service's subscription was denied"));
         Ok(service)
     }
 }
@@ -60,7 +62,7 @@ fn is_refused(reason: ReasonCode, version: Version) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_device_reads_what_is_anothers() -> Result<()> {
+async fn no_device_reads_the_topics_of_another() -> Result<()> {
     let site = Site::new().await?;
     let mut pump = client(&site.lab, 0, &site.pump, connect(Version::V5, "pump")?).await?;
     publish(&mut pump, message("devices/pump/secret", "retained", QoS::AtLeastOnce, true)?).await?;
@@ -84,7 +86,7 @@ async fn no_device_reads_what_is_anothers() -> Result<()> {
         publish(&mut pump, message("devices/pump/secret", "live", qos, false)?).await?;
         service.take("live").await?;
     }
-    // One that it may have, after all others.
+    // A final message that the thieves may receive. It must be the first one that they get.
     publish(&mut service, message("devices/thief/1", "last", QoS::AtLeastOnce, false)?).await?;
     for mut thief in thieves {
         thief.take("last").await?;
@@ -93,7 +95,7 @@ async fn no_device_reads_what_is_anothers() -> Result<()> {
     Ok(())
 }
 
-/// With a will for a topic of the pump.
+/// Returns a CONNECT packet with a will on one of the pump's topics.
 fn with_will(version: Version, client_id: &str, delay_s: u32) -> Result<Connect> {
     let will = Will {
         delay_s: if version.is_v5() { delay_s } else { 0 },
@@ -109,7 +111,7 @@ fn with_will(version: Version, client_id: &str, delay_s: u32) -> Result<Connect>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_device_writes_what_is_anothers() -> Result<()> {
+async fn no_device_writes_to_the_topics_of_another() -> Result<()> {
     let site = Site::new().await?;
     let mut service = site.service("devices/pump/#").await?;
     for version in VERSIONS {
@@ -133,7 +135,7 @@ async fn no_device_writes_what_is_anothers() -> Result<()> {
             forge_by_alias(&mut thief).await?;
         }
     }
-    // The wills that wait come within this.
+    // Wait until the delayed wills are due.
     tokio::time::sleep(Duration::from_millis(1_600)).await;
     let mut pump = client(&site.lab, 1, &site.pump, connect(Version::V5, "pump")?).await?;
     publish(&mut pump, message("devices/pump/secret", "true", QoS::AtLeastOnce, false)?).await?;
@@ -142,13 +144,13 @@ async fn no_device_writes_what_is_anothers() -> Result<()> {
     subscribe(&mut late, "#", QoS::AtLeastOnce).await?;
     late.quiet().await?;
     let denied = site.lab.metric(1, "revoq_broker_policy_denials_total", "publish").await?;
-    // Three versions with two wills and nine messages each, and two by alias.
+    // Two wills and nine messages for each of three versions, and two messages with a topic alias.
     ensure!(denied == 35.0, "{denied} were denied");
     site.lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// A topic alias stands for a topic that was judged before: it is judged each time.
+/// A PUBLISH with a topic alias is authorized every time, not only when the alias is set.
 async fn forge_by_alias(thief: &mut Raw) -> Result<()> {
     for topic in ["devices/pump/secret", ""] {
         let mut forged = message("devices/pump/secret", "forged", QoS::AtLeastOnce, false)?;
@@ -158,12 +160,12 @@ async fn forge_by_alias(thief: &mut Raw) -> Result<()> {
             forged.topic = Topic::unnamed();
         }
         let reason = publish(thief, forged).await?;
-        ensure!(reason == ReasonCode::NotAuthorized, thief.failed(&format!("by alias: {reason:?}")));
+        ensure!(reason == ReasonCode::NotAuthorized, thief.failed(&format!("topic alias: {reason:?}")));
     }
     Ok(())
 }
 
-/// MQTT 3 has no code for it: by setting, the connection ends.
+/// MQTT 3 has no reason code for a denied PUBLISH, so `denied_publish` can close the connection instead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denied_publish_may_end_the_connection() -> Result<()> {
     let site = Site::new().await?;
@@ -173,7 +175,7 @@ async fn a_denied_publish_may_end_the_connection() -> Result<()> {
         let mut thief = client(&site.lab, 0, &site.thief, connect(version, "thief")?).await?;
         if version.is_v5() {
             let reason = publish(&mut thief, forged()?).await?;
-            ensure!(reason == ReasonCode::NotAuthorized, thief.failed("a client that can be told stays"));
+            ensure!(reason == ReasonCode::NotAuthorized, thief.failed("expected Not authorized in PUBACK"));
         } else {
             let mut forged = forged()?;
             forged.packet_id = Some(thief.next_id());

@@ -1,4 +1,4 @@
-//! A change of policies, and clients that are there already, or come back.
+//! The effect of policy changes on connected clients and on resumed sessions.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, QoS, ReasonCode, Version};
@@ -12,13 +12,13 @@ fn device(name: &str) -> Clients {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn live_sessions_keep_what_they_may_have() -> Result<()> {
+async fn live_sessions_keep_only_the_permissions_that_remain() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
     let mut reading = client(&lab, 0, &reader, connect(Version::V5, "reader")?).await?;
     let mut others = client(&lab, 0, &other, connect(Version::V5, "other")?).await?;
     for filter in ["a/#", "b/#", "$share/g/a/#"] {
-        ensure!(!subscribe(&mut reading, filter, QoS::AtLeastOnce).await?.is_error(), "{filter}: it is open");
+        ensure!(!subscribe(&mut reading, filter, QoS::AtLeastOnce).await?.is_error(), "{filter} was denied");
     }
     subscribe(&mut others, "$share/g/a/#", QoS::AtLeastOnce).await?;
     open_to_all(&lab).await?;
@@ -26,20 +26,20 @@ async fn live_sessions_keep_what_they_may_have() -> Result<()> {
     let mut writer = client(&lab, 0, &other, connect(Version::V5, "writer")?).await?;
     for _ in 0..6 {
         publish(&mut writer, message("a/1", "denied", QoS::AtLeastOnce, false)?).await?;
-        // Whomever the strategy chose first.
+        // The permitted member receives every message, whichever member the strategy chose first.
         others.take("denied").await?;
     }
     publish(&mut writer, message("b/1", "allowed", QoS::AtLeastOnce, false)?).await?;
     reading.take("allowed").await?;
     let reason = publish(&mut reading, message("a/1", "denied", QoS::AtLeastOnce, false)?).await?;
-    ensure!(reason == ReasonCode::NotAuthorized, reading.failed("it may not publish there any more"));
+    ensure!(reason == ReasonCode::NotAuthorized, reading.failed("expected PUBLISH to be denied"));
     ensure!(subscribe(&mut reading, "a/1", QoS::AtMostOnce).await? == ReasonCode::NotAuthorized);
     lab.apply_policy("less", "deny connect", device("reader")).await?;
     reading.send([0xC0, 0]).await?;
     reading.disconnected(ReasonCode::NotAuthorized).await?;
     for version in [Version::V311, Version::V5] {
         let (raw, reason) = try_client(&lab, 0, &reader, connect(version, "reader")?).await?;
-        ensure!(reason == ReasonCode::NotAuthorized, raw.failed("it may not connect any more"));
+        ensure!(reason == ReasonCode::NotAuthorized, raw.failed("expected CONNECT to be denied"));
     }
     let refused = lab.revoqctl_ok(&["session", "refused"]).await?;
     ensure!(refused.contains("a policy denies it"), "{refused}");
@@ -47,9 +47,9 @@ async fn live_sessions_keep_what_they_may_have() -> Result<()> {
     Ok(())
 }
 
-/// Of what waits for a client that is away it gets what it may have when it returns.
+/// A resumed session receives only the queued messages that the current policy allows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kept_sessions_are_judged_when_their_clients_return() -> Result<()> {
+async fn persistent_sessions_are_authorized_again_when_resumed() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);
     let kept = |clean_start| -> Result<Connect> {
@@ -79,9 +79,9 @@ async fn kept_sessions_are_judged_when_their_clients_return() -> Result<()> {
     Ok(())
 }
 
-/// Labels are asked for when a policy first wants them, also for clients that are connected.
+/// Labels are fetched when a policy first needs them, even for clients that are already connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn labels_decide_for_clients_that_are_there() -> Result<()> {
+async fn label_policies_apply_to_clients_that_are_already_connected() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     lab.revoqctl_ok(&["device", "create", "reader", "--label", "site=north"]).await?;
     let (reader, other) = (lab.issue("reader").await?, lab.issue("other").await?);

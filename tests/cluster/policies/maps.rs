@@ -1,4 +1,4 @@
-//! Topic maps: what a switch does to clients that are there, and to sessions that wait.
+//! Topic maps, and the effect of changing one on connected clients and offline sessions.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{
@@ -9,7 +9,7 @@ use revoq_tests::{Device, Lab};
 
 use super::{client, connect, message, publish, subscribe};
 
-/// A session that is kept; whether it went on.
+/// Connects with a persistent session. Returns the client and Session Present.
 async fn returns(lab: &Lab, device: &Device, client_id: &str) -> Result<(Raw, bool)> {
     let mut connect = Connect { clean_start: false, ..connect(Version::V5, client_id)? };
     connect.properties.session_expiry_s = Some(600);
@@ -22,14 +22,14 @@ async fn returns(lab: &Lab, device: &Device, client_id: &str) -> Result<(Raw, bo
     raw.send_packet(&revoq_mqtt::Packet::Connect(Box::new(connect))).await?;
     match raw.packet().await? {
         revoq_mqtt::Packet::ConnAck(ack) if !ack.reason.is_error() => Ok((raw, ack.session_present)),
-        _ => Err(raw.failed("it is to be let in")),
+        _ => Err(raw.failed("expected a successful CONNACK")),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_switch_ends_the_sessions_that_it_touches() -> Result<()> {
+async fn changing_a_topic_map_ends_only_the_affected_sessions() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
-    // A dry run counts the sessions that nodes keep themselves.
+    // The dry run must count sessions that are stored on broker nodes.
     lab.set("sessions", "node").await?;
     let (pump, other) = (lab.issue("pump").await?, lab.issue("other").await?);
     for (client_id, filter) in [("touched", "v1/devices/me/#"), ("apart", "news/#")] {
@@ -49,22 +49,22 @@ async fn a_switch_ends_the_sessions_that_it_touches() -> Result<()> {
     subscribe(&mut service, "#", QoS::AtLeastOnce).await?;
     publish(&mut silent, message("v1/devices/me/telemetry", "1", QoS::AtLeastOnce, false)?).await?;
     let heard = service.take("1").await?;
-    ensure!(heard.topic.as_str() == "devices/pump/telemetry", service.failed("under its name of here"));
+    ensure!(heard.topic.as_str() == "devices/pump/telemetry", service.failed("expected the mapped topic"));
     let (touched, present) = returns(&lab, &pump, "touched").await?;
-    ensure!(!present, touched.failed("its subscription meant something else"));
+    ensure!(!present, touched.failed("a session with a remapped subscription was resumed"));
     let (apart, present) = returns(&lab, &pump, "apart").await?;
-    ensure!(present, apart.failed("its subscriptions mean what they did"));
+    ensure!(present, apart.failed("an unaffected session was lost"));
     let listed = lab.revoqctl_ok(&["topic-map", "list"]).await?;
     ensure!(listed.contains("v1/devices/me/#") && listed.contains("devices/${device}/#"), "{listed}");
     lab.revoqctl_ok(&["topic-map", "delete", "thingsboard", "--wait"]).await?;
     publish(&mut silent, message("v1/devices/me/telemetry", "2", QoS::AtLeastOnce, false)?).await?;
     let heard = service.take("2").await?;
-    ensure!(heard.topic.as_str() == "v1/devices/me/telemetry", service.failed("under the name that it has"));
+    ensure!(heard.topic.as_str() == "v1/devices/me/telemetry", service.failed("expected the unmapped topic"));
     lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// A cluster with the map `thingsboard`, two devices, and a service.
+/// Starts a cluster with the `thingsboard` topic map, two devices and a service.
 async fn mapped() -> Result<(Lab, [Device; 3])> {
     let lab = Lab::start(1, 1).await?;
     let devices = [lab.issue("pump").await?, lab.issue("valve").await?, lab.issue("service").await?];
@@ -72,10 +72,10 @@ async fn mapped() -> Result<(Lab, [Device; 3])> {
     Ok((lab, devices))
 }
 
-/// The next message is a retained one, with the name of a device as its payload; its topic.
+/// Expects a retained message with the device's name as its payload, and returns its topic.
 async fn retained(raw: &mut Raw, device: &Device) -> Result<String> {
     let publish = raw.take(&device.name).await?;
-    ensure!(publish.retain, raw.failed("it is retained"));
+    ensure!(publish.retain, raw.failed("expected a retained message"));
     Ok(publish.topic.as_str().to_owned())
 }
 
@@ -85,20 +85,20 @@ async fn each_device_gets_its_own_retained_message_back() -> Result<()> {
     for device in [&pump, &valve] {
         let mut raw = client(&lab, 0, device, connect(Version::V5, &device.name)?).await?;
         let state = message("v1/devices/me/state", &device.name, QoS::AtLeastOnce, true)?;
-        ensure!(!publish(&mut raw, state).await?.is_error(), raw.failed("it may publish there"));
+        ensure!(!publish(&mut raw, state).await?.is_error(), raw.failed("PUBLISH was denied"));
     }
     let mut observer = client(&lab, 0, &service, connect(Version::V5, "observer")?).await?;
     for device in [&pump, &valve] {
         let ours = format!("devices/{}/state", device.name);
         subscribe(&mut observer, &ours, QoS::AtLeastOnce).await?;
         let topic = retained(&mut observer, device).await?;
-        ensure!(topic == ours, observer.failed("it is stored under the name of here"));
+        ensure!(topic == ours, observer.failed("expected the mapped topic"));
         for version in [Version::V31, Version::V311, Version::V5] {
             let mut raw =
                 client(&lab, 0, device, connect(version, &format!("{}-back", device.name))?).await?;
             subscribe(&mut raw, "v1/devices/me/#", QoS::AtLeastOnce).await?;
             let topic = retained(&mut raw, device).await?;
-            ensure!(topic == "v1/devices/me/state", raw.failed("the device calls it otherwise"));
+            ensure!(topic == "v1/devices/me/state", raw.failed("expected the device-side topic"));
             raw.quiet().await?;
         }
     }
@@ -113,15 +113,15 @@ fn response_topic(topic: &str) -> Result<PublishProperties> {
     Ok(PublishProperties { forwarded, ..PublishProperties::default() })
 }
 
-/// Publishes to a topic, which is the payload too, with a Response Topic.
+/// Publishes a request with a Response Topic. The payload is the topic name.
 async fn ask(raw: &mut Raw, topic: &str, answer: &str) -> Result<()> {
     let mut question = message(topic, topic, QoS::AtLeastOnce, false)?;
     question.properties = response_topic(answer)?;
-    ensure!(publish(raw, question).await? == ReasonCode::Success, raw.failed("it may publish there"));
+    ensure!(publish(raw, question).await? == ReasonCode::Success, raw.failed("PUBLISH was denied"));
     Ok(())
 }
 
-/// The next message has that payload, topic and Response Topic.
+/// Expects a message with the given payload, topic and Response Topic.
 async fn asked(raw: &mut Raw, payload: &str, topic: &str, answer: &str) -> Result<()> {
     let publish = raw.take(payload).await?;
     let found = publish.properties.forwarded.response_topic();
@@ -134,7 +134,7 @@ async fn asked(raw: &mut Raw, payload: &str, topic: &str, answer: &str) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn response_topics_are_mapped_with_the_messages_they_come_in() -> Result<()> {
+async fn response_topics_are_mapped_with_their_messages() -> Result<()> {
     let (lab, [pump, _, service]) = mapped().await?;
     let mut observer = client(&lab, 0, &service, connect(Version::V5, "service")?).await?;
     for filter in ["devices/pump/question", "devices/pump/gone"] {
@@ -161,7 +161,7 @@ async fn response_topics_are_mapped_with_the_messages_they_come_in() -> Result<(
     asked(&mut asking, mapped, "v1/devices/me/rpc/1", "v1/devices/me/answer").await?;
     ask(&mut observer, other, "devices/service/answer").await?;
     asked(&mut asking, other, "v1/devices/me/rpc/2", "devices/service/answer").await?;
-    // This comes by a filter that no map changes.
+    // This message matches a filter that no topic map applies to.
     ask(&mut observer, "news", "devices/pump/answer").await?;
     asked(&mut asking, "news", "news", "devices/pump/answer").await?;
 

@@ -1,4 +1,4 @@
-//! Policies, by what clients of every version may and may not do.
+//! Policies, tested through the operations that clients of every MQTT version are allowed or denied.
 
 mod apart;
 mod changes;
@@ -21,16 +21,16 @@ use revoq_tests::{Device, Lab};
 
 const OPEN: &str = "allow connect\nallow publish,subscribe #";
 
-/// Lets all clients do everything for which no policy of their own says otherwise: the first policy for some would shut out all
-/// others.
+/// Allows every operation that no more specific policy denies. Without this, the first policy for some
+/// clients would lock out all others.
 async fn open_to_all(lab: &Lab) -> Result<()> {
     lab.apply_policy("open", OPEN, Clients::All(All {})).await.map(drop)
 }
 
-/// A client of broker `n`, let in.
+/// Connects to broker node `n`, and expects the client to be accepted.
 async fn client(lab: &Lab, n: usize, device: &Device, connect: Connect) -> Result<Raw> {
     let (mut raw, ack) = try_client(lab, n, device, connect).await?;
-    ensure!(!ack.is_error(), raw.failed("it is refused"));
+    ensure!(!ack.is_error(), raw.failed("the client was refused"));
     raw.quiet().await?;
     Ok(raw)
 }
@@ -53,7 +53,7 @@ fn message(topic: &str, payload: &str, qos: QoS, retain: bool) -> Result<Publish
     Ok(Publish { dup, qos, retain, topic, packet_id, properties: PublishProperties::default(), payload })
 }
 
-/// What SUBACK says.
+/// Subscribes, and returns the reason code of SUBACK.
 async fn subscribe(raw: &mut Raw, filter: &str, qos: QoS) -> Result<ReasonCode> {
     let packet_id = raw.next_id();
     let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
@@ -72,7 +72,7 @@ async fn subscribe(raw: &mut Raw, filter: &str, qos: QoS) -> Result<ReasonCode> 
     }
 }
 
-/// What PUBACK or PUBREC says; the exchange is seen to its end.
+/// Publishes and completes the QoS exchange. Returns the reason code of PUBACK or PUBREC.
 async fn publish(raw: &mut Raw, mut publish: Publish) -> Result<ReasonCode> {
     let (qos, packet_id) = (publish.qos, raw.next_id());
     publish.packet_id = (qos != QoS::AtMostOnce).then_some(packet_id);

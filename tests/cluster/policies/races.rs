@@ -1,4 +1,5 @@
-//! Changes of a policy race what clients publish: nothing that it denies passes after its fence, in either direction.
+//! Policy changes race with publishing clients. After the fence, no denied message passes in either
+//! direction.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,14 +20,14 @@ fn rounds() -> u64 {
     if std::env::var_os("REVOQ_LONG").is_some() { 10_000 } else { 400 }
 }
 
-/// One device, which a policy silences over and over.
+/// Runs the race for one device, whose policy alternates between deny and allow.
 struct Lane {
     lab: Arc<Lab>,
     number: u64,
     device: Client,
-    /// Somebody else at the same broker, who publishes to the device.
+    /// Another client on the same broker node, which publishes to the device.
     writer: Client,
-    /// Messages that may have passed.
+    /// The number of messages sent before a fence, which may or may not be delivered.
     early: u64,
 }
 
@@ -56,32 +57,32 @@ impl Lane {
     }
 }
 
-/// Publishes, and waits for PUBACK. What comes meanwhile was published before the fence.
+/// Publishes and waits for PUBACK. Fails if the device receives a message in the meantime.
 async fn say(device: &mut Client, topic: &str, payload: &str) -> Result<()> {
     device.publish(topic, payload).await?;
     loop {
         match device.receive().await? {
             Packet::PubAck(_) => return Ok(()),
-            Packet::Publish(publish) => bail!("{:?} came to a device that may not have it", publish.payload),
+            Packet::Publish(publish) => bail!("{:?} was delivered despite the policy", publish.payload),
             _ => {}
         }
     }
 }
 
-/// Reads what the devices say, until it is told to stop; how much that was.
+/// Counts the devices' messages until the stop message arrives.
 async fn observe(mut observer: Client) -> Result<u64> {
     let mut early = 0;
     loop {
         match &*observer.next_message().await?.payload {
             b"early" => early += 1,
             b"stop" => return Ok(early),
-            _ => bail!("what was denied is delivered after the fence"),
+            _ => bail!("a denied message was delivered after the fence"),
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_is_denied_passes_after_the_fence() -> Result<()> {
+async fn no_denied_message_passes_after_the_fence() -> Result<()> {
     let lab = Arc::new(Lab::start(1, BROKERS).await?);
     lab.wait_linked().await?;
     open_to_all(&lab).await?;
@@ -110,6 +111,6 @@ async fn nothing_that_is_denied_passes_after_the_fence() -> Result<()> {
     lab.connect(0, &witness, "stopper").await?.publish_acknowledged("from/x", "stop").await?;
     let delivered = observer.await??;
     println!("{} rounds: {sent} messages before the fences, of which {delivered} were delivered", rounds());
-    ensure!(delivered > 0 && delivered < sent, "each change was to come between messages");
+    ensure!(delivered > 0 && delivered < sent, "the changes did not race with the messages");
     Ok(())
 }

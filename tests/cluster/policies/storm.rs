@@ -1,4 +1,4 @@
-//! Policies that change again and again: suspensions cut all the same.
+//! Continuous policy changes do not delay suspensions.
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
@@ -14,17 +14,17 @@ use revoq_proto::v1::policy_clients::{All, Clients};
 use revoq_tests::{Access, Client, Device, End, Fleet, Plan};
 use tokio::task::JoinSet;
 
-/// Sessions whose rights are judged anew by each change.
+/// The number of sessions that each policy change re-authorizes.
 const CROWD: usize = 300;
-/// Sessions that each suspension cuts.
+/// The number of sessions that each suspension cuts.
 const CUT: usize = 5;
 const ROUNDS: usize = 15;
-/// Of the policy, beside those that allow the rest; 100 is the limit.
+/// The number of deny statements. With the two allow statements, the policy reaches the limit of 100.
 const STATEMENTS: usize = 98;
-/// What a busy machine may take. A suspension that waits until policies change no more takes for ever.
+/// Allowance for a busy machine. A suspension that is starved by policy changes would never complete.
 const SLACK: Duration = Duration::from_secs(1);
 
-/// Sessions that only listen; what they hear is counted.
+/// Connects subscribers, and counts the messages that they receive.
 async fn gather(access: &Access, heard: &Arc<AtomicU64>) -> Result<JoinSet<End>> {
     let device = access.issue("crowd").await?;
     let mut crowd = JoinSet::new();
@@ -40,7 +40,8 @@ async fn gather(access: &Access, heard: &Arc<AtomicU64>) -> Result<JoinSet<End>>
     Ok(crowd)
 }
 
-/// Changes what everybody may do, and publishes to all: no session gets that before its rights are judged anew.
+/// Repeatedly changes the policy of all clients and publishes to them. Each session must be re-authorized
+/// before it receives the message.
 async fn change_policies(access: &Access, writer: &mut Client, changes: &AtomicU64) -> Result<Infallible> {
     loop {
         let change = changes.fetch_add(1, Ordering::Relaxed);
@@ -54,7 +55,7 @@ async fn change_policies(access: &Access, writer: &mut Client, changes: &AtomicU
     }
 }
 
-/// How long it takes from the order to suspend until the last session has ended: the median.
+/// Returns the median time from a suspension request to the end of the last session.
 async fn suspend(access: &Access, victim: &Device) -> Result<Duration> {
     let mut took = Vec::new();
     for _ in 0..ROUNDS {
@@ -75,7 +76,7 @@ async fn suspend(access: &Access, victim: &Device) -> Result<Duration> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_of_policies_delay_no_suspension() -> Result<()> {
+async fn policy_changes_do_not_delay_a_suspension() -> Result<()> {
     let fleet = Fleet::start(Plan::single("required", [])).await?;
     let (heard, changes) = (Arc::default(), AtomicU64::new(0));
     let mut crowd = gather(&fleet, &heard).await?;
@@ -87,8 +88,8 @@ async fn changes_of_policies_delay_no_suspension() -> Result<()> {
         Err(error) = change_policies(&fleet, &mut writer, &changes) => return Err(error),
     };
     let (changes, heard) = (changes.into_inner(), heard.load(Ordering::Relaxed));
-    println!("{alone:.1?} alone, {beside:.1?} beside {changes} changes, after which {heard} messages came");
-    ensure!(crowd.try_join_next().is_none() && heard >= CROWD as u64, "the crowd was to live and be judged");
-    ensure!(beside < alone * 20 + SLACK, "{alone:?} alone, {beside:?} beside changes of policies");
+    println!("{alone:.1?} when idle, {beside:.1?} during {changes} changes; {heard} messages received");
+    ensure!(crowd.try_join_next().is_none() && heard >= CROWD as u64, "subscribers were cut or not served");
+    ensure!(beside < alone * 20 + SLACK, "{alone:?} when idle, {beside:?} during policy changes");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What the operator is told: who is refused and why, and what is wrong with a value.
+//! Diagnostics for operators: the list of refused clients, and errors for invalid values.
 
 use anyhow::{Context, Result, bail, ensure};
 use rcgen::date_time_ymd;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::connect;
 
-/// Each with the field, the value and the remedy that are told.
+/// Invalid commands, each with the field, value and remedy that its error must mention.
 const WRONG: &[(&[&str], &[&str])] = &[
     (&["setting", "set", "anonymous", "maybe"], &["anonymous", "maybe", "refuse, allow, unchecked"]),
     (&["setting", "set", "anonymous", "Refuse"], &["anonymous", "Refuse", "refuse, allow, unchecked"]),
@@ -29,7 +29,7 @@ const WRONG: &[(&[&str], &[&str])] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_values_are_told_with_field_and_remedy() -> Result<()> {
+async fn errors_for_invalid_values_name_the_field_and_remedy() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let mut unclear = Vec::new();
     for (arguments, expected) in WRONG {
@@ -43,22 +43,22 @@ async fn wrong_values_are_told_with_field_and_remedy() -> Result<()> {
     Ok(())
 }
 
-/// Is refused; from which address.
+/// Expects the connection to be refused, and returns the client's address.
 async fn refused(lab: &Lab, leaf: Option<&Leaf>, connect: Connect) -> Result<String> {
     let stream = secure(lab.broker(0), lab.tls(leaf)?).await?;
     let address = stream.get_ref().0.local_addr()?.to_string();
     match Client::connect_over(async { Ok(stream) }, connect).await? {
         Err(_) => Ok(address),
-        Ok(_) => bail!("it is let in"),
+        Ok(_) => bail!("the client was accepted"),
     }
 }
 
-/// How the operator sees the client that came from that address.
+/// Waits for the entry of `session refused` that has this client address.
 async fn listed(lab: &Lab, address: &str) -> Result<Value> {
-    until("it is listed", ANSWERS_WITHIN, async || {
+    until("the refused client is listed", ANSWERS_WITHIN, async || {
         let shown = lab.revoqctl_ok(&["--output", "json", "session", "refused"]).await?;
         let mut all: Value = serde_json::from_str(&shown)?;
-        let items = all["items"].as_array_mut().context("a list")?;
+        let items = all["items"].as_array_mut().context("`items` is not an array")?;
         Ok(items.iter_mut().find(|item| item["address"] == address).map(Value::take))
     })
     .await
@@ -82,7 +82,7 @@ async fn refused_clients_are_listed_with_device_address_and_cause() -> Result<()
         (None, guess, json!("pump"), json!("guess"), "wrong password"),
         (Some(&held), connect(Version::V5, "held")?, json!("held"), json!("held"), "certificate suspended"),
         (Some(&stranger), connect(Version::V5, "x")?, Value::Null, json!("x"), "certificate not registered"),
-        // These don't get past the handshake.
+        // These two are refused during the TLS handshake.
         (Some(&gone), connect(Version::V5, "y")?, json!("gone"), Value::Null, "certificate denied"),
         (Some(&expired), connect(Version::V5, "z")?, Value::Null, Value::Null, "certificate expired"),
     ] {

@@ -1,5 +1,5 @@
-//! What becomes of a kept session, of what waits in it and of what its device had retained, when its certificate is suspended,
-//! replaced or revoked.
+//! The effect of suspending, replacing or revoking a certificate on its persistent session, the session's
+//! queue and the device's retained messages.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use super::{come, lab, next, nothing_more, retain};
 
 const PURGED_WITHIN: Duration = Duration::from_secs(20);
 
-/// A device with a kept session that subscribes to `news`, and whose state is retained; and somebody who publishes.
+/// A device with a persistent session subscribed to `news` and a retained message on `state`, and a separate
+/// publisher.
 struct Scene {
     lab: Lab,
     device: Device,
@@ -33,7 +34,7 @@ impl Scene {
     }
 }
 
-/// The last value of `state` is there for whoever asks.
+/// Checks that a new subscriber receives the retained message on `state`.
 async fn is_state_retained(client: &mut Client) -> Result<()> {
     client.subscribe("state").await?;
     let value = next(client).await?;
@@ -42,7 +43,7 @@ async fn is_state_retained(client: &mut Client) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_suspended_session_collects_messages_until_its_device_is_back() -> Result<()> {
+async fn a_suspended_session_queues_messages_until_its_device_reconnects() -> Result<()> {
     let mut scene = Scene::start().await?;
     scene.lab.change(0, Transition::Suspend, scene.device.selector()).await?;
     scene.client.ended().await?;
@@ -50,7 +51,7 @@ async fn a_suspended_session_collects_messages_until_its_device_is_back() -> Res
     is_state_retained(&mut scene.publisher).await?;
     scene.lab.change(0, Transition::Reactivate, scene.device.selector()).await?;
     let (mut client, present) = come(&scene.lab, 1, &scene.device, "lasting").await?;
-    ensure!(present, "a suspension discards nothing");
+    ensure!(present, "the suspension discarded the session");
     ensure!(next(&mut client).await? == "while it was suspended");
     nothing_more(&mut client).await?;
     scene.lab.cluster.shutdown().await;
@@ -58,7 +59,7 @@ async fn a_suspended_session_collects_messages_until_its_device_is_back() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_goes_on_with_the_certificate_that_supersedes_its_own() -> Result<()> {
+async fn a_session_resumes_with_the_certificate_that_supersedes_its_own() -> Result<()> {
     let mut scene = Scene::start().await?;
     let new = scene.lab.issue("device").await?;
     supersede(&scene.lab, &scene.device).await?;
@@ -66,10 +67,10 @@ async fn a_session_goes_on_with_the_certificate_that_supersedes_its_own() -> Res
     scene.publisher.publish_acknowledged("news", "between two certificates").await?;
     is_state_retained(&mut scene.publisher).await?;
     let (mut client, present) = come(&scene.lab, 1, &new, "lasting").await?;
-    ensure!(present, "the session is the device's, whatever its certificate");
+    ensure!(present, "the session was lost with the superseded certificate");
     ensure!(next(&mut client).await? == "between two certificates");
     nothing_more(&mut client).await?;
-    // The session is the new certificate's now: it ends with that.
+    // The session now belongs to the new certificate, and ends when that is revoked.
     scene.lab.change(0, Transition::Revoke, new.selector()).await?;
     client.ended().await?;
     begins_anew(&scene.lab, &scene.lab.issue("device").await?).await?;
@@ -91,7 +92,7 @@ async fn supersede(lab: &Lab, device: &Device) -> Result<()> {
     Ok(())
 }
 
-/// The device finds nothing of the session that it had with a certificate that was revoked.
+/// Waits until the session of the revoked certificate is discarded, and connects with a new session.
 async fn begins_anew(lab: &Lab, device: &Device) -> Result<Client> {
     until("a session of a revoked certificate is discarded", PURGED_WITHIN, || async {
         let (client, present) = come(lab, 1, device, "lasting").await?;
@@ -101,7 +102,7 @@ async fn begins_anew(lab: &Lab, device: &Device) -> Result<Client> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_revocation_discards_what_waits_for_its_device_and_nothing_else() -> Result<()> {
+async fn a_revocation_discards_only_the_queue_of_its_device() -> Result<()> {
     let mut scene = Scene::start().await?;
     let other = scene.lab.issue("other").await?;
     let (mut bystander, _) = come(&scene.lab, 0, &other, "lasting").await?;
@@ -113,20 +114,20 @@ async fn a_revocation_discards_what_waits_for_its_device_and_nothing_else() -> R
     client.subscribe("news").await?;
     nothing_more(&mut client).await?;
     let (mut bystander, present) = come(&scene.lab, 1, &other, "lasting").await?;
-    ensure!(present && next(&mut bystander).await? == "for both", "another device lost what waited for it");
+    ensure!(present && next(&mut bystander).await? == "for both", "another device lost its queue");
     // A retained message belongs to its topic, whoever published it.
     is_state_retained(&mut scene.publisher).await?;
     scene.lab.cluster.shutdown().await;
     Ok(())
 }
 
-/// Kept sessions and waiting messages that a rehearsed change would discard.
+/// Returns the numbers of offline sessions and queued messages that a dry run would discard.
 fn discarded(sessions: &[v1::SessionCount]) -> (u64, u64) {
     (sessions.iter().map(|of| of.away).sum(), sessions.iter().map(|of| of.waiting).sum())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rehearsal_counts_what_waits_for_clients_that_are_away() -> Result<()> {
+async fn a_dry_run_counts_offline_sessions_and_their_queued_messages() -> Result<()> {
     let mut scene = Scene::start().await?;
     drop(scene.client);
     scene.publisher.publish_acknowledged("news", "one").await?;
@@ -144,7 +145,7 @@ async fn a_rehearsal_counts_what_waits_for_clients_that_are_away() -> Result<()>
         async move { anyhow::Ok(discarded(&client.transition(request).await?.into_inner().sessions)) }
     };
     let certificate = || Selector::CertificateId(scene.device.certificate.id.clone());
-    until("the client counts as away", PURGED_WITHIN, || async {
+    until("the client counts as offline", PURGED_WITHIN, || async {
         Ok((rehearse(Transition::Revoke, certificate()).await? == (1, 2)).then_some(()))
     })
     .await?;
@@ -164,7 +165,7 @@ async fn a_rehearsal_counts_what_waits_for_clients_that_are_away() -> Result<()>
         let answer = client.set(v1::SetTopicMapRequest { map: Some(map), dry_run: true }).await?.into_inner();
         ensure!(discarded(&answer.sessions) == expected, "{theirs}: {answer:?}");
     }
-    // The end of an authority is the end of sessions too whose certificate is only suspended.
+    // Revoking an authority also discards the sessions of its suspended certificates.
     let authority =
         || Selector::Authority(v1::AuthorityName { tenant: "default".into(), name: AUTHORITY.to_owned() });
     ensure!(rehearse(Transition::Revoke, authority()).await? == (1, 2));

@@ -1,5 +1,5 @@
-//! Replicas go while many clients are attached: messages go on as soon as another one leads, and where none is left everybody stays
-//! and what was published waits.
+//! Replicas fail while many clients are connected. Delivery resumes as soon as a new leader is elected. With
+//! no replica left, clients stay connected and published messages are held until the replicas return.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,28 +16,29 @@ use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 
 use super::{lasting, long, messages_leader, text};
 
-/// After the leader's death everybody gets messages again within this.
+/// The maximum time from the leader's death until every client receives messages again.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(3);
-/// For what has no bound of its own.
+/// The timeout for steps without a bound of their own.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Clients that are on their way at a time.
+/// The maximum number of concurrent connection attempts.
 const ON_THE_WAY: usize = 64;
-/// A client that hears nothing for so long asks whether it is served.
+/// An idle client sends PINGREQ after this long.
 const ASKS_AFTER: Duration = Duration::from_secs(5);
 const TOPIC: &str = "all";
 
-/// Clients with kept sessions that subscribe to [`TOPIC`].
+/// Clients with persistent sessions that subscribe to [`TOPIC`].
 struct Crowd {
     size: usize,
-    /// What each of them hears; an error is the end of one.
+    /// The payloads that the clients receive. An error means that a client was disconnected.
     heard: mpsc::UnboundedReceiver<Result<String>>,
     listening: JoinSet<()>,
 }
 
-/// Connects as soon as the node lets it in: one that is busy with all the others may lose its lease for a moment.
+/// Connects and subscribes. Retries on Server unavailable, because a node that is busy with the other clients
+/// may briefly lose its lease.
 async fn attach(address: SocketAddr, n: usize) -> Result<Client<TcpStream>> {
     let connect = lasting(&format!("client-{n}"))?;
-    let mut client = until("it is let in", PATIENCE, || async {
+    let mut client = until("the client is accepted", PATIENCE, || async {
         match Client::connect_over(TcpStream::connect(address), connect.clone()).await? {
             Ok(client) => Ok(Some(client)),
             Err(Refused::ConnAck(ReasonCode::ServerUnavailable)) => Ok(None),
@@ -49,7 +50,7 @@ async fn attach(address: SocketAddr, n: usize) -> Result<Client<TcpStream>> {
     Ok(client)
 }
 
-/// Hands on every message, until the session ends.
+/// Forwards every payload to the channel until the session ends.
 async fn listen(mut client: Client<TcpStream>, tell: &mpsc::UnboundedSender<Result<String>>) -> Result<()> {
     loop {
         match timeout(ASKS_AFTER, client.next_message()).await {
@@ -82,40 +83,40 @@ impl Crowd {
         Ok(Crowd { size, heard, listening })
     }
 
-    /// Everybody hears this next, before `deadline`.
+    /// Expects every client to receive this payload next, before `deadline`.
     async fn hears(&mut self, expected: &str, deadline: Deadline) -> Result<()> {
         for n in 0..self.size {
             let heard = timeout_at(deadline, self.heard.recv()).await;
-            let heard = heard.with_context(|| format!("{n} of {} have heard {expected:?}", self.size))?;
-            let heard = heard.context("nobody is left")?.context("a client was cut")?;
-            ensure!(heard == expected, "{heard:?} came in the place of {expected:?}");
+            let heard = heard.with_context(|| format!("{n} of {} received {expected:?}", self.size))?;
+            let heard = heard.context("no client is left")?.context("a client was cut")?;
+            ensure!(heard == expected, "expected {expected:?}, received {heard:?}");
         }
         Ok(())
     }
 
-    /// Everybody is still there, and was told nothing.
+    /// Checks that every client is still connected and has received nothing.
     fn is_quiet(&mut self) -> Result<()> {
         match self.heard.try_recv() {
-            Err(_) => ensure!(self.listening.len() == self.size, "somebody has gone"),
-            Ok(heard) => bail!("{:?} came", heard.context("a client was cut")?),
+            Err(_) => ensure!(self.listening.len() == self.size, "a client is missing"),
+            Ok(heard) => bail!("unexpected message {:?}", heard.context("a client was cut")?),
         }
         Ok(())
     }
 }
 
-/// Three replicas and two brokers that let anybody in; and the crowd.
+/// Starts three replicas and two broker nodes that accept anonymous clients, and connects the subscribers.
 async fn scene() -> Result<(Fleet, Crowd)> {
     revoq_proto::open_files::raise_limit();
     let settings = vec![("sessions", "replicated"), ("client_certificate", "optional")];
     let fleet = Fleet::start(Plan { settings, also: vec![ListenerKind::Tcp], ..Plan::default() }).await?;
     let begun = Instant::now();
     let crowd = Crowd::gather(&fleet, if long() { 10_000 } else { 300 }).await?;
-    eprintln!("{} clients are attached after {:.1?}", crowd.size, begun.elapsed());
+    eprintln!("{} clients connected in {:.1?}", crowd.size, begun.elapsed());
     Ok((fleet, crowd))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deliveries_go_on_soon_after_the_leader_was_killed() -> Result<()> {
+async fn delivery_resumes_soon_after_the_leader_is_killed() -> Result<()> {
     let (fleet, mut crowd) = scene().await?;
     let mut publisher = fleet.connect(0, &fleet.issue("publisher").await?, "publisher").await?;
     for round in 0..if long() { 5 } else { 1 } {
@@ -129,7 +130,7 @@ async fn deliveries_go_on_soon_after_the_leader_was_killed() -> Result<()> {
         let acknowledged = killed.elapsed();
         crowd.hears(&after, killed + GOES_ON_WITHIN).await?;
         eprintln!(
-            "acknowledged {acknowledged:.2?} after the kill, heard by all after {:.2?}",
+            "acknowledged {acknowledged:.2?} after the kill, received by all after {:.2?}",
             killed.elapsed()
         );
         fleet.start_replica(leader).await?;
@@ -139,7 +140,7 @@ async fn deliveries_go_on_soon_after_the_leader_was_killed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_replicas_nobody_is_cut_and_messages_wait() -> Result<()> {
+async fn without_replicas_no_client_is_cut_and_messages_are_held() -> Result<()> {
     let (fleet, mut crowd) = scene().await?;
     let mut publisher = fleet.connect(0, &fleet.issue("publisher").await?, "publisher").await?;
     for n in 0..fleet.replicas() {
@@ -153,11 +154,11 @@ async fn without_replicas_nobody_is_cut_and_messages_wait() -> Result<()> {
         fleet.start_replica(n).await?;
     }
     let begun = Deadline::now();
-    match timeout(PATIENCE, publisher.receive()).await.context("it is not acknowledged")?? {
+    match timeout(PATIENCE, publisher.receive()).await.context("no PUBACK arrived")?? {
         Packet::PubAck(ack) => ensure!(ack.packet_id == published && !ack.reason.is_error(), "{ack:?}"),
-        other => bail!("PUBACK is due, not {other:?}"),
+        other => bail!("expected PUBACK, received {other:?}"),
     }
     crowd.hears("meanwhile", begun + PATIENCE).await?;
-    eprintln!("everybody has heard it {:.1?} after the replicas were started", begun.elapsed());
+    eprintln!("all clients received the message {:.1?} after the replicas were started", begun.elapsed());
     crowd.is_quiet()
 }

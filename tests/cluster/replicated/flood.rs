@@ -1,4 +1,4 @@
-//! A flood of messages to kept sessions, which the replicas store, does not delay a suspension on the same replicas.
+//! A flood of messages to persistent sessions does not delay a suspension on the replicas that store them.
 
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -17,21 +17,21 @@ use super::{come, lab, long};
 
 const PUBLISHERS: usize = 4;
 const SUBSCRIBERS: usize = 2;
-/// Messages that a publisher sends in one piece.
+/// The number of messages that a publisher sends in one write.
 const BATCH: u16 = 32;
-/// For so long the saturated rate is measured.
+/// How long the saturation rate is measured.
 const SATURATED_FOR: Duration = Duration::from_secs(2);
 
-/// Publishers and subscribers on a thread of their own, so that they don't wait for the suspensions.
+/// Publishers and subscribers on a dedicated thread, so that the suspensions do not slow them down.
 struct Flood {
     end: watch::Sender<bool>,
-    /// How many messages were acknowledged.
+    /// Returns the number of acknowledged messages.
     running: JoinHandle<Result<u64>>,
     begun: Instant,
 }
 
 impl Flood {
-    /// Every publisher sends a batch each `period`, or when the one before is acknowledged, if that is later.
+    /// Each publisher sends one batch per `period`, but never before the previous batch is acknowledged.
     async fn start(lab: &Lab, devices: &[Device], period: Duration) -> Result<Flood> {
         let (mut publishers, mut subscribers) = (Vec::new(), Vec::new());
         for (n, device) in devices.iter().enumerate() {
@@ -60,7 +60,7 @@ impl Flood {
         Ok(Flood { end, running, begun: Instant::now() })
     }
 
-    /// Ends it; messages a second.
+    /// Stops the flood, and returns its rate in messages per second.
     fn stop(self) -> Result<f64> {
         self.end.send_replace(true);
         let published = self.running.join().map_err(|_| anyhow!("the flood panicked"))??;
@@ -86,14 +86,14 @@ async fn publish(mut client: Client, period: Duration, end: watch::Receiver<bool
         for _ in &batch {
             match client.receive().await? {
                 Packet::PubAck(ack) if !ack.reason.is_error() => published += 1,
-                other => bail!("PUBACK is due, not {other:?}"),
+                other => bail!("expected PUBACK, received {other:?}"),
             }
         }
     }
     Ok(published)
 }
 
-/// Suspends a device with a session on each node; the time from the commit to the last gate.
+/// Suspends a device with a session on each node. Returns the time from the commit until the last gate shuts.
 async fn suspend(lab: &Lab, leader: &Replica, device: &Device) -> Result<Duration> {
     let sessions = (lab.connect(0, device, "first").await?, lab.connect(1, device, "second").await?);
     let sweeps = (0..lab.brokers()).map(|n| Ok(lab.cluster.broker(n)?.sweeps()));
@@ -111,13 +111,13 @@ async fn suspend(lab: &Lab, leader: &Replica, device: &Device) -> Result<Duratio
     }
     let (first, second) = sessions;
     tokio::try_join!(first.ended(), second.ended())?;
-    let committed = leader.applied_at(revision).context("the leader has applied what it answered")?;
+    let committed = leader.applied_at(revision).context("the leader has not applied the revision")?;
     Ok(last.saturating_sub(committed))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_messages_does_not_delay_a_suspension() -> Result<()> {
-    // Of the few suspensions of the short run, p99 is the slowest.
+async fn a_message_flood_does_not_delay_a_suspension() -> Result<()> {
+    // The short run has so few samples that p99 is the maximum.
     let (suspensions, limit) =
         if long() { (500, Duration::from_millis(20)) } else { (20, Duration::from_millis(500)) };
     let lab = lab(3, 2).await?;
@@ -134,7 +134,7 @@ async fn of_messages_does_not_delay_a_suspension() -> Result<()> {
     let batches = saturated / 2.0 / f64::from(BATCH) / PUBLISHERS as f64;
     let flood = Flood::start(&lab, &flooding, Duration::from_secs_f64(1.0 / batches)).await?;
     let leader = (0..lab.replicas()).filter_map(|n| lab.cluster.replica(n).ok()).find(|one| one.is_leader());
-    let leader = leader.context("a replica leads")?;
+    let leader = leader.context("no replica is the leader")?;
     let mut took = Vec::new();
     for device in &suspended {
         took.push(suspend(&lab, leader, device).await?);
@@ -143,7 +143,7 @@ async fn of_messages_does_not_delay_a_suspension() -> Result<()> {
     took.sort_unstable();
     let (p50, p99) = (took[took.len() / 2], took[took.len() * 99 / 100]);
     eprintln!("at {rate:.0} messages/s of {saturated:.0}: commit to gate p50 {p50:.1?}, p99 {p99:.1?}");
-    ensure!(rate > saturated / 4.0, "{rate:.0} messages/s are no flood beside {saturated:.0}");
+    ensure!(rate > saturated / 4.0, "the load was too low: {rate:.0} of {saturated:.0} messages/s");
     ensure!(p99 <= limit, "commit to gate p99 {p99:?}");
     lab.cluster.shutdown().await;
     Ok(())

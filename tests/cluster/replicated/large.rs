@@ -36,7 +36,7 @@ async fn connect_v3(fleet: &Fleet, device: &Device, client_id: &str) -> Result<C
     attempt.map_err(|refused| anyhow::anyhow!("{refused:?}"))
 }
 
-/// Waits until the cluster has enabled messages above 1 MiB, which takes a moment after its start.
+/// Waits until the cluster has enabled messages above 1 MiB, which happens shortly after startup.
 async fn until_enabled(fleet: &Fleet, device: &Device) -> Result<()> {
     until("large messages are stored", LED_WITHIN, || async {
         let mut probe = fleet.connect(0, device, "probe").await?;
@@ -70,7 +70,7 @@ async fn messages_up_to_16_mib_are_queued_and_retained() -> Result<()> {
         v1::ListRetainedRequest { tenant: "default".into(), filter: "large/1".into(), ..Default::default() };
     let client = v1::retained_client::RetainedClient::new(fleet.channel(0)?);
     let listed = client.max_decoding_message_size(GRPC_PAGE_MAX).list(request).await?.into_inner();
-    ensure!(listed.messages.first().context("it is listed")?.payload.len() == LARGEST);
+    ensure!(listed.messages.first().context("the message is not listed")?.payload.len() == LARGEST);
     let json = fleet.revoqctl_ok(&["retained", "list", "probe", "--output", "json"]).await?;
     ensure!(json.len() > 2 * MIB, "{json}");
     Ok(())
@@ -82,7 +82,7 @@ async fn a_refused_message_is_never_acknowledged_as_stored() -> Result<()> {
     let device = fleet.issue("device").await?;
     let mut publisher = fleet.connect(0, &device, "modern").await?;
     ensure!(answer(&mut publisher, "large", TOO_LARGE).await? == ReasonCode::ImplementationSpecificError);
-    ensure!(!answer(&mut publisher, "large", 1).await?.is_error(), "the next message is stored");
+    ensure!(!answer(&mut publisher, "large", 1).await?.is_error(), "the next message was refused");
     let Packet::Publish(large) = retained("large", &"x".repeat(TOO_LARGE))? else { bail!("no PUBLISH") };
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let mut publisher = connect_v3(&fleet, &device, "legacy").await?;
@@ -114,7 +114,7 @@ async fn delivery_continues_after_a_full_socket_without_any_acknowledgement() ->
     }
     let mut clean = fleet.connect(0, &device, "clean").await?;
     clean.subscribe_at("large/#", QoS::AtMostOnce).await?;
-    // Each has more than its socket holds while the other is read.
+    // Each client's socket fills up while the other client is being read.
     for client in [&mut persistent, &mut clean] {
         for number in 0..MESSAGES {
             unacknowledged(client).await.with_context(|| format!("message {number}"))?;
@@ -149,7 +149,7 @@ async fn resume_in_flight(fleet: &Fleet, n: usize, qos: QoS) -> Result<()> {
             publisher.receive().await?;
             sent.push(unacknowledged(&mut client).await?);
         }
-        // A new connection, so that QoS 2 exchanges do not add up to the Receive Maximum.
+        // Reconnect, so that incomplete QoS 2 exchanges do not reach the Receive Maximum.
         publisher = fleet.connect(0, &device, "publisher").await?;
     }
     drop(client);
@@ -191,7 +191,7 @@ async fn a_session_resumes_with_megabytes_of_subscriptions() -> Result<()> {
     for topic in &topics {
         client.subscribe(topic).await?;
     }
-    // A new process is sent all filters at the start of its stream.
+    // A restarted broker node receives all filters at the start of its stream.
     fleet.upgrade_broker(0).await?;
     let (mut client, present) = come(&fleet, 0, &device, "many").await?;
     ensure!(present, "the session is lost");
@@ -203,7 +203,7 @@ async fn a_session_resumes_with_megabytes_of_subscriptions() -> Result<()> {
     Ok(())
 }
 
-/// Returns the highest value of the replica's response bytes, and of its memory in KiB, while `work` runs.
+/// Returns the replica's peak response bytes and peak resident memory in KiB while `work` runs.
 async fn peaks(fleet: &Fleet, work: impl Future<Output = Result<()>>) -> Result<(f64, u64)> {
     let (mut work, mut responses, mut resident) = (std::pin::pin!(work), 0.0_f64, 0);
     loop {
@@ -269,7 +269,7 @@ async fn nodes_of_the_previous_release_work_with_current_ones() -> Result<()> {
 /// Checks that the limit is still 1 MiB, and that a session moves from broker node 0 to 1 and back.
 async fn moves_a_session(fleet: &Fleet, device: &Device, name: &str) -> Result<()> {
     let first = || async { Ok(come(fleet, 0, device, name).await.ok()) };
-    let (mut client, _) = until("the message log serves", LED_WITHIN, first).await?;
+    let (mut client, _) = until("the message log is available", LED_WITHIN, first).await?;
     client.subscribe(name).await?;
     let mut publisher = fleet.connect(0, device, "publisher").await?;
     let reason = answer(&mut publisher, name, 5 * MIB).await?;

@@ -1,5 +1,5 @@
-//! Sessions, messages, retained messages and client ids in the replicated log: whichever broker node a client comes to, it finds what
-//! it left on another.
+//! Sessions, queued and retained messages, and client identifiers in the message log. A client finds the same
+//! state on every broker node.
 
 mod credentials;
 mod failover;
@@ -19,13 +19,13 @@ use revoq_mqtt::{Connect, Packet, PacketId, Publish, QoS, ReasonCode, Version, W
 use revoq_tests::{Access, Client, Device, End, Fleet, Lab, mqtt, until};
 use tokio::time::timeout;
 
-/// Nothing more comes: what was there would have come by then.
+/// How long to wait before concluding that no further message will arrive.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// A log has a leader within this, on the busiest machine.
+/// The time allowed for a leader election, even on a very busy machine.
 const LED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Many more of everything.
+/// Returns whether to run the long variants of the tests.
 fn long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
@@ -43,7 +43,7 @@ fn lasting(client_id: &str) -> Result<Connect> {
     Ok(connect)
 }
 
-/// Connects to broker node `n` for a session that lasts; Session Present.
+/// Connects to broker node `n` with a persistent session. Returns the client and Session Present.
 async fn come(cluster: &Access, n: usize, device: &Device, client_id: &str) -> Result<(Client, bool)> {
     let connect = lasting(client_id)?;
     let attempt = Client::connect_with(cluster.broker(n), cluster.tls(Some(&device.leaf))?, connect).await?;
@@ -52,9 +52,9 @@ async fn come(cluster: &Access, n: usize, device: &Device, client_id: &str) -> R
     Ok((client, present))
 }
 
-/// The replica that leads the log of messages.
+/// Returns the replica that leads the message log.
 async fn messages_leader(fleet: &Fleet) -> Result<usize> {
-    until("a replica leads the messages", LED_WITHIN, || async {
+    until("the message log has a leader", LED_WITHIN, || async {
         for n in fleet.running_replicas().await? {
             if fleet.replica_metric(n, "revoq_control_messages_leader").await? > 0.0 {
                 return Ok(Some(n));
@@ -76,16 +76,16 @@ async fn next(client: &mut Client) -> Result<String> {
 async fn nothing_more(client: &mut Client) -> Result<()> {
     match timeout(QUIET, client.next_message()).await {
         Err(_) => Ok(()),
-        Ok(message) => anyhow::bail!("nothing was due, and {:?} came", text(&message?)),
+        Ok(message) => anyhow::bail!("unexpected message {:?}", text(&message?)),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_goes_on_at_any_node() -> Result<()> {
+async fn a_session_resumes_on_any_node() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
     let (mut client, present) = come(&lab, 0, &device, "lasting").await?;
-    ensure!(!present, "a session from nowhere");
+    ensure!(!present, "Session Present is set for a new session");
     client.subscribe_at("commands/+", QoS::ExactlyOnce).await?;
     let mut publisher = lab.connect(1, &other, "publisher").await?;
     publisher.publish_acknowledged("commands/1", "while it is there").await?;
@@ -98,7 +98,7 @@ async fn a_session_goes_on_at_any_node() -> Result<()> {
     ensure!(present, "the session is lost");
     for number in 0..20 {
         let message = next(&mut client).await?;
-        ensure!(message == number.to_string(), "{message} came in the place of {number}");
+        ensure!(message == number.to_string(), "expected {number}, received {message}");
     }
     nothing_more(&mut client).await?;
     publisher.publish_acknowledged("commands/3", "after that").await?;
@@ -114,7 +114,7 @@ async fn one_client_id_of_a_device_has_one_connection() -> Result<()> {
     let (first, _) = come(&lab, 0, &device, "same").await?;
     let (mut undisturbed, _) = come(&lab, 0, &other, "same").await?;
     let (mut second, present) = come(&lab, 1, &device, "same").await?;
-    ensure!(present, "the session goes on");
+    ensure!(present, "the session is lost");
     let end = first.ended().await?;
     ensure!(end == End::Disconnect(ReasonCode::SessionTakenOver), "{end:?}");
     second.ping().await?;
@@ -124,7 +124,7 @@ async fn one_client_id_of_a_device_has_one_connection() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_of_everything_keeps_sessions_and_retained_messages() -> Result<()> {
+async fn a_full_restart_preserves_sessions_and_retained_messages() -> Result<()> {
     let lab = lab(1, 1).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
     let (mut client, _) = come(&lab, 0, &device, "lasting").await?;
@@ -136,7 +136,7 @@ async fn a_restart_of_everything_keeps_sessions_and_retained_messages() -> Resul
     drop(publisher);
     let lab = lab.restart().await?;
     let (mut client, present) = come(&lab, 0, &device, "lasting").await?;
-    ensure!(present && next(&mut client).await? == "it is there", "lost");
+    ensure!(present && next(&mut client).await? == "it is there", "the queued message is lost");
     client.subscribe("state").await?;
     ensure!(next(&mut client).await? == "on", "the retained message is lost");
     lab.cluster.shutdown().await;
@@ -147,7 +147,7 @@ async fn a_restart_of_everything_keeps_sessions_and_retained_messages() -> Resul
 fn retained(topic: &str, payload: &str) -> Result<Packet> {
     match mqtt::message(topic, payload, PacketId::new(60_000))? {
         Packet::Publish(publish) => Ok(Packet::Publish(Publish { retain: true, ..publish })),
-        other => anyhow::bail!("{other:?} is no PUBLISH"),
+        other => anyhow::bail!("{other:?} is not a PUBLISH"),
     }
 }
 
@@ -159,7 +159,7 @@ async fn retain(client: &mut Client, topic: &str, payload: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retained_messages_are_those_of_the_cluster() -> Result<()> {
+async fn retained_messages_are_shared_by_all_nodes() -> Result<()> {
     let lab = lab(1, 2).await?;
     let device = lab.issue("device").await?;
     let mut publisher = lab.connect(0, &device, "publisher").await?;
@@ -174,7 +174,7 @@ async fn retained_messages_are_those_of_the_cluster() -> Result<()> {
     found.sort();
     ensure!(found == ["mild", "warm"], "{found:?}");
     retain(&mut publisher, "rooms/2", "").await?;
-    ensure!(next(&mut subscriber).await?.is_empty(), "it is a message like any other");
+    ensure!(next(&mut subscriber).await?.is_empty(), "expected the empty message to be delivered");
     let mut late = lab.connect(1, &device, "late").await?;
     late.subscribe("rooms/#").await?;
     ensure!(next(&mut late).await? == "mild");

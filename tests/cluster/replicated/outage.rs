@@ -68,7 +68,7 @@ async fn stop_replica(fleet: &Fleet) -> Result<Clients> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn within_the_lease_only_what_must_be_stored_waits() -> Result<()> {
+async fn within_the_lease_only_messages_that_need_storage_are_held() -> Result<()> {
     let fleet = Fleet::start(plan("40s")).await?;
     let Clients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
     for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
@@ -92,8 +92,8 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
     let fleet = Fleet::start(plan("2s")).await?;
     let Clients { device, mut publisher, mut clean, mut persistent } = stop_replica(&fleet).await?;
     let is_logged = |text| fleet.broker_process(0).log().contains(text).then_some(());
-    // It is logged once the outage has lasted for a lease.
-    until("the log names the outage", LED_WITHIN, || async {
+    // The outage is logged once it has lasted for one lease.
+    until("the outage is logged", LED_WITHIN, || async {
         Ok(is_logged("the message log is unavailable"))
     })
     .await?;
@@ -113,7 +113,7 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
     }
     let attempt =
         Client::connect_with(fleet.broker(0), fleet.tls(Some(&device.leaf))?, lasting("other")?).await?;
-    ensure!(matches!(attempt, Err(Refused::ConnAck(ReasonCode::ServerUnavailable))), "a persistent session");
+    ensure!(matches!(attempt, Err(Refused::ConnAck(ReasonCode::ServerUnavailable))), "expected a refusal");
 
     fleet.start_replica(0).await?;
     until_metric(&fleet, AVAILABLE, 1.0).await?;
@@ -124,7 +124,7 @@ async fn after_the_lease_acknowledgements_wait_for_the_log() -> Result<()> {
         ensure!(next(client).await? == expected, "{expected}");
     }
     until_metric(&fleet, WITHHELD, 0.0).await?;
-    until("the log names its end", LED_WITHIN, || async { Ok(is_logged("is available again")) }).await
+    until("the recovery is logged", LED_WITHIN, || async { Ok(is_logged("is available again")) }).await
 }
 
 /// Gives the broker node state that the log is about to lose, and returns the clients that hold it.
@@ -161,7 +161,7 @@ async fn recovers(fleet: &Fleet, device: &Device, stale: [Client; 2], is_restore
     ensure!(next(&mut persistent).await? == "after");
     retain(&mut publisher, "state", "after").await?;
     publisher.subscribe("state").await?;
-    ensure!(next(&mut publisher).await? == "after", "retained messages are read");
+    ensure!(next(&mut publisher).await? == "after", "the retained message is stale");
     Ok(())
 }
 
@@ -194,7 +194,7 @@ async fn recovers_from_a_restore(flags: &[&str]) -> Result<()> {
     let device = fleet.issue("device").await?;
     come(&fleet, 0, &device, "persistent").await?.0.subscribe("news").await?;
     let directory = TempDir::new()?;
-    let path = directory.path().to_str().context("a path in UTF-8")?;
+    let path = directory.path().to_str().context("the path is not UTF-8")?;
     let endpoint = fleet.replica(0).to_string();
     let mut backup =
         fleet.revoqctl_command(&["--endpoint", &endpoint, "cluster", "backup", "--keep", "1", path])?;
@@ -202,7 +202,7 @@ async fn recovers_from_a_restore(flags: &[&str]) -> Result<()> {
     let output = backup.output().await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut files = std::fs::read_dir(path)?.flatten().map(|entry| entry.path().display().to_string());
-    let file = files.find(|file| file.contains(".backup")).context("a backup")?;
+    let file = files.find(|file| file.contains(".backup")).context("no backup file")?;
 
     let stale = diverge(&fleet, &device).await?;
     fleet.replica_process(0).kill().await?;

@@ -1,5 +1,5 @@
-//! Two connections of one device with one client id, on two sides of a network that has come apart: the one that came first is not
-//! served for longer than its node may serve without the control plane.
+//! One device connects with the same client identifier on both sides of a network partition. The older
+//! connection is served no longer than its node may serve without the control plane.
 
 use std::time::{Duration, Instant};
 
@@ -11,19 +11,19 @@ use tokio::time::{sleep, timeout};
 
 use super::{come, lasting, messages_leader};
 
-/// Long enough for a busy machine to renew it.
+/// Long enough for a busy machine to renew the lease in time.
 const LEASE: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_secs(3);
-/// What a busy machine may take to run a task that is due.
+/// Allowance for scheduling delay on a busy machine.
 const SLACK: Duration = Duration::from_secs(1);
-/// An election, and a new stream to whoever leads.
+/// The time allowed for an election and a new stream to the leader.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(30);
-/// Between two PINGREQ.
+/// The interval between PINGREQ packets.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A connection that asks without pause whether it is served.
+/// A client that pings continuously, to find out how long it is served.
 struct Served {
-    /// When the last answer came, and how the session ended.
+    /// Returns the time of the last PINGRESP, and the error that ended the session.
     asking: JoinHandle<(Instant, anyhow::Error)>,
 }
 
@@ -42,15 +42,15 @@ impl Served {
         Served { asking }
     }
 
-    /// When the last answer came; the session must end within `limit`.
+    /// Waits up to `limit` for the session to end, and returns the time of the last PINGRESP.
     async fn until(self, limit: Duration) -> Result<Instant> {
-        let (last, _) = timeout(limit, self.asking).await.context("it is served on and on")??;
+        let (last, _) = timeout(limit, self.asking).await.context("the session did not end")??;
         Ok(last)
     }
 
-    /// The session has not ended.
+    /// Checks that the session has not ended.
     async fn goes_on(self) -> Result<()> {
-        ensure!(!self.asking.is_finished(), "it was cut: {:#}", self.asking.await?.1);
+        ensure!(!self.asking.is_finished(), "the session was cut: {:#}", self.asking.await?.1);
         self.asking.abort();
         Ok(())
     }
@@ -63,7 +63,7 @@ async fn fleet() -> Result<(Fleet, Device, Device)> {
     Ok((fleet, device, other))
 }
 
-/// Cuts off broker 0, together with these replicas.
+/// Partitions broker node 0 and the given replicas from the rest of the cluster.
 async fn cut_off(fleet: &Fleet, together_with: &[usize]) -> Result<()> {
     let replicas = (0..fleet.replicas()).map(|n| (together_with.contains(&n), Host::Replica(n)));
     let brokers = (0..fleet.brokers()).map(|n| (n == 0, Host::Broker(n)));
@@ -72,9 +72,9 @@ async fn cut_off(fleet: &Fleet, together_with: &[usize]) -> Result<()> {
     fleet.hosts().split(&hosts(small), &hosts(large)).await
 }
 
-/// Connects as soon as the node lets anybody in.
+/// Retries until the node accepts the connection.
 async fn come_soon(fleet: &Fleet, n: usize, device: &Device, client_id: &str) -> Result<Client> {
-    until("the node lets it in", RECOVERS_WITHIN, || async {
+    until("the node accepts the client", RECOVERS_WITHIN, || async {
         Ok(come(fleet, n, device, client_id).await.ok().map(|(client, _)| client))
     })
     .await
@@ -87,15 +87,15 @@ async fn one_is_served(fleet: &Fleet, together_with: &[usize], devices: [&Device
     cut_off(fleet, together_with).await?;
     let cut = Instant::now();
     let second = come_soon(fleet, 1, device, "same").await?;
-    eprintln!("the second connection is served {:?} after the cut", cut.elapsed());
+    eprintln!("the second connection is served {:?} after the partition", cut.elapsed());
     let second = Served::start(second);
     let bound = LEASE.mul_f64(1.01) + GRACE.mul_f64(1.01);
     let last = first.until(bound + SLACK + RECOVERS_WITHIN).await?;
-    eprintln!("the first one was served for {:?}; the bound is {bound:?}", last - cut);
-    ensure!(last <= cut + bound + SLACK, "both are served {:?} after the cut", last - cut);
+    eprintln!("the first connection was served for {:?}; the bound is {bound:?}", last - cut);
+    ensure!(last <= cut + bound + SLACK, "both are served {:?} after the partition", last - cut);
     fleet.hosts().heal().await?;
     fleet.broker_ready(0, RECOVERS_WITHIN).await?;
-    ensure!(!second.asking.is_finished(), "the healed network has cut the only one");
+    ensure!(!second.asking.is_finished(), "healing the partition cut the remaining connection");
     let third = come_soon(fleet, 0, device, "same").await?;
     second.until(SLACK).await?;
     Served::start(third).goes_on().await?;
@@ -103,26 +103,27 @@ async fn one_is_served(fleet: &Fleet, together_with: &[usize], devices: [&Device
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_connections_with_one_client_id_one_is_served_after_the_bound() -> Result<()> {
+async fn only_one_connection_per_client_id_is_served_after_the_grace_period() -> Result<()> {
     let (fleet, device, other) = fleet().await?;
     let leader = messages_leader(&fleet).await?;
     let follower = (leader + 1) % fleet.replicas();
     for together_with in [&[][..], &[follower]] {
         one_is_served(&fleet, together_with, [&device, &other]).await.with_context(|| {
-            format!("with the replicas {together_with:?}, while {leader} leads the messages")
+            format!("with the replicas {together_with:?}, while {leader} leads the message log")
         })?;
     }
-    // It may be another one by now.
+    // The leader may have changed.
     let leader = messages_leader(&fleet).await?;
-    one_is_served(&fleet, &[leader], [&device, &other]).await.context("with the leader of the messages")
+    one_is_served(&fleet, &[leader], [&device, &other]).await.context("with the message log's leader")
 }
 
-/// While `device` is served at one node, `visitor` asks for the same client id at another that is cut off, for a session that lasts.
+/// While `device` is connected to one node, `visitor` requests a persistent session with the same client
+/// identifier on a partitioned node.
 async fn is_not_disturbed(fleet: &Fleet, device: &Device, visitor: &Device) -> Result<()> {
     let holder = Served::start(come_soon(fleet, 1, device, "same").await?);
     let leader = messages_leader(fleet).await?;
     cut_off(fleet, &[(leader + 1) % fleet.replicas()]).await?;
-    // The first attempt may find a stream to the leader that is not known to be dead.
+    // The first attempt may use a stream to the leader whose failure has not been detected yet.
     for _ in 0..2 {
         let tls = fleet.tls(Some(&visitor.leaf))?;
         let refused = Client::connect_with(fleet.broker(0), tls, lasting("same")?).await?.err();
@@ -130,13 +131,13 @@ async fn is_not_disturbed(fleet: &Fleet, device: &Device, visitor: &Device) -> R
     }
     fleet.hosts().heal().await?;
     fleet.broker_ready(0, RECOVERS_WITHIN).await?;
-    // Whatever the node had to say to the log has been said before this.
+    // Once this connection succeeds, the node has sent all its earlier commands to the message log.
     drop(come_soon(fleet, 0, visitor, "another").await?);
     holder.goes_on().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_that_was_refused_takes_no_client_id_later() -> Result<()> {
+async fn a_refused_connection_does_not_claim_its_client_id_later() -> Result<()> {
     let (fleet, device, other) = fleet().await?;
     is_not_disturbed(&fleet, &device, &other).await.context("another device")?;
     is_not_disturbed(&fleet, &device, &device).await.context("the same device")

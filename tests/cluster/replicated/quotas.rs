@@ -1,4 +1,4 @@
-//! Quotas: the session that does not consume pays, and messages never fill a replica's disk.
+//! Quotas: only sessions that do not consume lose messages, and messages never fill a replica's disk.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -78,7 +78,7 @@ fn picture(number: u64) -> String {
 }
 
 async fn next_picture(client: &mut Client) -> Result<u64> {
-    Ok(next(client).await?.split_once(' ').context("a picture has a number")?.0.parse()?)
+    Ok(next(client).await?.split_once(' ').context("the picture has no number")?.0.parse()?)
 }
 
 /// Checks that a connected subscriber of `meter/#` is served.
@@ -89,7 +89,7 @@ async fn expect_reading(publisher: &mut Client, meter: &mut Client, number: u64)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_offline_session_pays_for_a_full_quota() -> Result<()> {
+async fn a_full_quota_evicts_from_the_offline_session() -> Result<()> {
     let (fleet, device) = start(1, None).await?;
     let quota = if long() { 4096 * MIB } else { 4 * MIB };
     fleet.set("quota_queue_bytes", &quota.to_string()).await?;
@@ -108,14 +108,14 @@ async fn the_offline_session_pays_for_a_full_quota() -> Result<()> {
         );
         expect_reading(&mut publisher, &mut meter, number).await?;
     }
-    let queue = until("the leader has evicted", WITHIN, || async {
+    let queue = until("the leader has evicted messages", WITHIN, || async {
         let listed = json(&fleet, &["session", "queues"]).await?;
         let is_within = listed["tenants"][0]["queued_bytes"].as_u64().is_some_and(|bytes| bytes <= quota);
         Ok(is_within.then(|| listed["items"][0].clone()))
     })
     .await?;
     ensure!(queue["client_id"] == "archive" && queue["state"] == "offline", "{queue}");
-    let evicted = queue["evicted"].as_u64().context("drops are listed")?;
+    let evicted = queue["evicted"].as_u64().context("evictions are not listed")?;
     ensure!(json(&fleet, &["session", "show", "archive"]).await?["kept"][0]["messages_evicted"] == evicted);
     ensure!(fleet.replica_metric(0, "revoq_control_messages_evicted_total").await? == evicted as f64);
     until("the drops are logged", WITHIN, || async {
@@ -163,7 +163,7 @@ async fn a_tenant_can_reject_instead_of_evicting() -> Result<()> {
     nothing_more(&mut archive).await
 }
 
-/// Even the short form exceeds the 100,000 messages per queue that earlier releases allowed.
+/// Even the short run exceeds the 100,000 messages per queue that earlier releases allowed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_backlog_is_delivered_in_full_by_default() -> Result<()> {
     const BATCH: u16 = 100;
@@ -188,7 +188,7 @@ async fn a_long_backlog_is_delivered_in_full_by_default() -> Result<()> {
     Ok(())
 }
 
-/// The small disk is a follower's, and the quotas are larger than it.
+/// A follower has the small disk, and the quotas exceed its size.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
     const SMALL: usize = 1;
@@ -222,7 +222,7 @@ async fn a_disk_filled_by_messages_does_not_stop_a_revocation() -> Result<()> {
     let (stored, free) = (accepted * PICTURE_BYTES as u64, metric("disk_free_bytes").await?);
     eprintln!("{stored} bytes were accepted; {free} of {size} are free, and {reserve} reserved");
     ensure!(stored > 8 * MIB, "only {accepted} pictures were accepted");
-    ensure!(free > reserve, "the reserve was touched");
+    ensure!(free > reserve, "messages used the disk reserve");
     expect_reading(&mut publisher, &mut meter, 1).await?;
 
     let stolen = fleet.issue("stolen").await?;

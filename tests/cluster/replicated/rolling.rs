@@ -1,4 +1,4 @@
-//! All broker nodes are restarted, one after the other, while clients with kept sessions are served: no acknowledged message is lost.
+//! A rolling restart of the broker nodes loses no acknowledged message to a persistent session.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,20 +13,20 @@ use tokio::time::{sleep, timeout};
 
 use super::{come, long, text};
 
-/// A node ends in order, and serves again, within this on the busiest machine.
+/// The time allowed for a node to shut down or become ready, even on a very busy machine.
 const RESTARTS_WITHIN: Duration = Duration::from_secs(60);
-/// What was acknowledged has come by then.
+/// The time allowed for all acknowledged messages to arrive.
 const COMES_WITHIN: Duration = Duration::from_secs(60);
-/// For how long there is load between two restarts.
+/// How long the load runs between restarts.
 const BETWEEN: Duration = Duration::from_millis(500);
 const PUBLISHERS: usize = 3;
 const SUBSCRIBERS: usize = 3;
-/// Messages that a publisher has on their way.
+/// The number of messages that each publisher has in flight.
 const BATCH: u64 = 16;
 
-/// Connects to the next node that lets the device in.
+/// Connects to the next node that accepts the device.
 async fn come_anywhere(fleet: &Fleet, node: &mut usize, device: &Device) -> Result<Client> {
-    until("a node lets it in", RESTARTS_WITHIN, || {
+    until("a node accepts the client", RESTARTS_WITHIN, || {
         *node = (*node + 1) % fleet.brokers();
         let node = *node;
         async move { Ok(come(fleet, node, device, "lasting").await.ok().map(|(client, _)| client)) }
@@ -34,7 +34,8 @@ async fn come_anywhere(fleet: &Fleet, node: &mut usize, device: &Device) -> Resu
     .await
 }
 
-/// Publishes numbers until `end`, and again what was not acknowledged; how many were.
+/// Publishes consecutive numbers until `end` is set, resending unacknowledged ones. Returns the number of
+/// acknowledged messages.
 async fn publish(fleet: Arc<Fleet>, n: usize, device: Device, end: watch::Receiver<bool>) -> Result<u64> {
     let (mut node, mut acknowledged, topic) = (n, 0, format!("count/{n}"));
     while !*end.borrow() {
@@ -51,30 +52,31 @@ async fn publish_batch(client: &mut Client, topic: &str, acknowledged: &mut u64)
     for _ in 0..BATCH {
         match client.receive().await? {
             Packet::PubAck(ack) if !ack.reason.is_error() => *acknowledged += 1,
-            other => bail!("PUBACK is due, not {other:?}"),
+            other => bail!("expected PUBACK, received {other:?}"),
         }
     }
     Ok(())
 }
 
-/// What has come so far, by topic: everything below this number.
+/// For each topic, a number below which all messages have been received or acknowledged.
 type Count = BTreeMap<String, u64>;
 
-/// Something may come again. What is left out is lost: the numbers of a publisher are stored in their order.
+/// Records a message. Duplicates are allowed. A gap is a loss, because each publisher's messages are stored
+/// in order.
 fn count(counts: &mut Count, publish: &Publish) -> Result<()> {
     let due = counts.entry(publish.topic.to_string()).or_default();
     let number: u64 = text(publish).parse()?;
-    ensure!(number <= *due, "{number} came to {} where {due} is due", publish.topic);
+    ensure!(number <= *due, "received {number} on {}, expected {due}", publish.topic);
     *due = (*due).max(number + 1);
     Ok(())
 }
 
-/// More may have come than was acknowledged.
+/// Returns whether every acknowledged message has arrived. Unacknowledged ones may have arrived too.
 fn is_complete(counts: &Count, published: &Count) -> bool {
     published.iter().all(|(topic, published)| counts.get(topic) >= Some(published))
 }
 
-/// Receives until everything has come that `published` says, once it says it.
+/// Receives until `published` holds the final counts and all of those messages have arrived.
 async fn receive(
     fleet: Arc<Fleet>,
     n: usize,
@@ -93,14 +95,14 @@ async fn receive(
                     Ok(message) => count(&mut counts, &message)?,
                     Err(_) => break,
                 },
-                changed = published.changed() => changed.context("nobody says what was published")?,
+                changed = published.changed() => changed.context("the final counts were never sent")?,
             }
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_of_all_nodes_in_turn_loses_nothing() -> Result<()> {
+async fn a_rolling_restart_loses_no_acknowledged_message() -> Result<()> {
     let settings = vec![("sessions", "replicated")];
     let fleet = Arc::new(Fleet::start(Plan { brokers: 3, settings, ..Plan::default() }).await?);
     let (say, published) = watch::channel(None);
@@ -133,6 +135,6 @@ async fn a_restart_of_all_nodes_in_turn_loses_nothing() -> Result<()> {
     say.send_replace(Some(all));
     match timeout(COMES_WITHIN, receiving.join_all()).await {
         Ok(results) => results.into_iter().collect(),
-        Err(_) => bail!("some of that has not come within {COMES_WITHIN:?}"),
+        Err(_) => bail!("some acknowledged messages did not arrive within {COMES_WITHIN:?}"),
     }
 }

@@ -1,4 +1,5 @@
-//! Shared subscriptions and retained messages outlive connections as other messages do.
+//! Messages of shared subscriptions and retained messages survive a disconnection, like other queued
+//! messages.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,7 @@ use super::*;
 
 const GROUP: &str = "$share/workers/jobs/+";
 
-/// Everything that comes until nothing does for a while.
+/// Collects payloads until none arrives for `within`.
 async fn all(client: &mut Client, within: Duration) -> Result<Vec<String>> {
     let mut found = Vec::new();
     while let Ok(message) = timeout(within, client.next_message()).await {
@@ -16,7 +17,7 @@ async fn all(client: &mut Client, within: Duration) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_member_has_not_done_goes_to_another() -> Result<()> {
+async fn unacknowledged_messages_of_a_member_go_to_another_member() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
     let (mut first, _) = come(&lab, 0, &device, "first").await?;
@@ -29,23 +30,23 @@ async fn what_a_member_has_not_done_goes_to_another() -> Result<()> {
     for number in 0..30 {
         publisher.publish_acknowledged("jobs/1", &number.to_string()).await?;
     }
-    // It reads nothing, and is gone.
+    // This member disconnects without reading anything.
     drop(first);
     let mut done = all(&mut second, Duration::from_secs(3)).await?;
     let brief = all(&mut brief, QUIET).await?;
     ensure!(
         !brief.is_empty() && brief.len() < 30,
-        "those without a kept session have their share: {brief:?}"
+        "expected the clean session to get a share: {brief:?}"
     );
     done.extend(brief);
     let each: BTreeSet<&String> = done.iter().collect();
-    ensure!((each.len(), done.len()) == (30, 30), "each once: {done:?}");
+    ensure!((each.len(), done.len()) == (30, 30), "expected each message once: {done:?}");
     lab.cluster.shutdown().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_comes_while_everybody_is_away_waits_for_the_first_who_is_back() -> Result<()> {
+async fn messages_for_an_offline_group_go_to_the_first_member_that_reconnects() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
     for (n, id) in [(0, "first"), (1, "second")] {
@@ -65,7 +66,7 @@ async fn what_comes_while_everybody_is_away_waits_for_the_first_who_is_back() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retained_messages_that_a_client_has_not_got_come_when_it_is_back() -> Result<()> {
+async fn undelivered_retained_messages_arrive_after_a_reconnect() -> Result<()> {
     let lab = lab(1, 2).await?;
     let (device, other) = (lab.issue("device").await?, lab.issue("other").await?);
     let mut publisher = lab.connect(1, &other, "publisher").await?;
@@ -81,7 +82,7 @@ async fn retained_messages_that_a_client_has_not_got_come_when_it_is_back() -> R
     ensure!(present, "the session is lost");
     while found.iter().collect::<BTreeSet<_>>().len() < topics.len() {
         let message = client.next_message().await?;
-        ensure!(message.retain, "it was there before the client subscribed");
+        ensure!(message.retain, "RETAIN is not set");
         found.push(text(&message));
     }
     let expected: BTreeSet<&String> = topics.iter().collect();

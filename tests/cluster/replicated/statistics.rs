@@ -10,7 +10,7 @@ use super::{LED_WITHIN, come, next, retain, text};
 /// The number of `$SYS` topics, which count as retained messages.
 const TOPICS: usize = 11;
 
-/// Waits until each of these statistics has had its value.
+/// Waits until each statistic has been published with its expected value.
 async fn expect(fleet: &Fleet, device: &Device, mut expected: Vec<(&str, usize)>) -> Result<()> {
     let mut observer = fleet.connect(0, device, "observer").await?;
     observer.subscribe_at("$SYS/broker/#", QoS::AtMostOnce).await?;

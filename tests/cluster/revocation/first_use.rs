@@ -1,4 +1,4 @@
-//! Certificates as the `openssl` command makes them.
+//! Registration on first use of certificates created by the `openssl` command.
 
 use anyhow::{Result, ensure};
 use revoq_proto::pem;

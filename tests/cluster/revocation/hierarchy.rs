@@ -1,4 +1,4 @@
-//! Denying an authority is one change, and reaches everything below it.
+//! Denying an authority is a single change that applies to every certificate below it.
 
 use anyhow::{Result, ensure};
 use revoq_mqtt::{Connect, Version};
@@ -7,7 +7,7 @@ use revoq_tests::{Client, Lab, until};
 
 use super::*;
 
-/// With `--long`, beyond the 50,000 certificates that can be denied one by one.
+/// With `--long`, this exceeds the limit of 50,000 certificates that can be denied individually.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Result<()> {
     let (lab, count) = (Lab::start(1, 1).await?, if is_long() { 55_000 } else { 60 });
@@ -28,7 +28,7 @@ async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Resu
     );
 
     succeed(&lab, "authority revoke root --yes --wait").await?;
-    ensure!(lab.status(0).await?.denied == 0, "the certificates are not denied one by one");
+    ensure!(lab.status(0).await?.denied == 0, "certificates were denied individually");
     for (session, leaf) in sessions.into_iter().zip(&sample) {
         session.ended().await?;
         ensure!(is_rejected(&lab, leaf).await?);
@@ -43,7 +43,7 @@ async fn revoking_a_root_cuts_every_certificate_below_its_intermediate() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn authorities_that_are_trusted_later_cut_sessions_that_began_before() -> Result<()> {
+async fn denying_an_authority_that_was_trusted_later_cuts_existing_sessions() -> Result<()> {
     let lab = Lab::start(1, 1).await?;
     let (root, namesake) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Root")?);
     let (sent, trusted) = (root.intermediate("Sent")?, root.intermediate("Trusted")?);
@@ -64,16 +64,16 @@ async fn authorities_that_are_trusted_later_cut_sessions_that_began_before() -> 
     succeed(&lab, "authority suspend root --wait").await?;
     a.ended().await?;
     b.ended().await?;
-    // Trusting an intermediate shows that it is below the suspended root.
+    // Trusting the intermediate reveals that it is below the suspended root.
     trust(&lab, "trusted", &trusted, "").await?;
     c.ended().await?;
     other.ping().await?;
-    ensure!(lab.status(0).await?.denied == 0, "the certificates are not denied one by one");
+    ensure!(lab.status(0).await?.denied == 0, "certificates were denied individually");
 
     succeed(&lab, "authority reactivate root --wait").await?;
     succeed(&lab, "certificate revoke --authority root --issued-before now --yes --wait").await?;
     for leaf in &leaves {
-        ensure!(is_rejected(&lab, leaf).await?, "the selector reaches below intermediates");
+        ensure!(is_rejected(&lab, leaf).await?, "the selector missed a certificate below the root");
     }
     other.ping().await?;
     lab.cluster.shutdown().await;
@@ -95,12 +95,12 @@ async fn a_deleted_root_keeps_denying_and_ends_persistent_sessions() -> Result<(
     ensure!(client.is_ok(), "{:?}", client.err());
     drop(client);
     let is_stored = async || Ok::<_, anyhow::Error>(run(&lab, "session show persistent").await?.code == 0);
-    ensure!(is_stored().await?, "the session is persistent");
+    ensure!(is_stored().await?, "the session was not stored");
 
     succeed(&lab, "authority delete root --yes --wait").await?;
     until("the session is discarded", WITHIN, || async { Ok((!is_stored().await?).then_some(())) }).await?;
     let lab = lab.restart().await?;
-    ensure!(is_rejected(&lab, &leaf).await?, "a snapshot has the deleted root");
+    ensure!(is_rejected(&lab, &leaf).await?, "the deleted root stopped denying after the restart");
     trust(&lab, "again", &root, "").await?;
     until("the device is accepted again", WITHIN, || connect(&lab, &leaf)).await?;
     lab.cluster.shutdown().await;

@@ -1,4 +1,4 @@
-//! Revoked stays revoked: through CA hierarchies, restores and upgrades, and across tenants.
+//! Revocations hold through CA hierarchies, restores and upgrades, and across tenants.
 
 mod first_use;
 mod hierarchy;
@@ -33,12 +33,12 @@ async fn is_rejected(cluster: &Access, leaf: &Leaf) -> Result<bool> {
     Ok(connect(cluster, leaf).await?.is_none())
 }
 
-/// Runs `revoqctl` with the words of a line.
+/// Runs `revoqctl` with space-separated arguments.
 async fn run(cluster: &Access, line: &str) -> Result<Done> {
     cluster.revoqctl(&line.split(' ').collect::<Vec<_>>()).await
 }
 
-/// As [`run`]; the command must succeed.
+/// Like [`run`], but the command must succeed.
 async fn succeed(cluster: &Access, line: &str) -> Result<Done> {
     let done = run(cluster, line).await?;
     ensure!(done.code == 0, "revoqctl {line}: {done:?}");
@@ -50,7 +50,7 @@ fn write(cluster: &Access, name: &str, chain: &[&[u8]]) -> Result<()> {
     Ok(std::fs::write(cluster.folder().join(format!("{name}.pem")), pem::encode_certificates(chain))?)
 }
 
-/// `options` are empty or begin with a space.
+/// Trusts an external authority. `options` must be empty or begin with a space.
 async fn trust(cluster: &Access, name: &str, authority: &ExternalAuthority, options: &str) -> Result<Done> {
     write(cluster, name, &[&authority.chain[0]])?;
     succeed(cluster, &format!("authority trust {name} --certificate {name}.pem{options}")).await
@@ -61,7 +61,7 @@ async fn register(cluster: &Access, device: &str, chain: &[&[u8]]) -> Result<Don
     succeed(cluster, &format!("certificate register {device} {device}.pem")).await
 }
 
-/// Registers `count` devices, and returns some 20 of them from all over the range.
+/// Registers `count` devices, and returns an evenly spaced sample of about 20.
 async fn register_many(cluster: &Access, issuer: &ExternalAuthority, count: u64) -> Result<Vec<Leaf>> {
     let client = v1::certificates_client::CertificatesClient::new(cluster.channel(0)?);
     let add = async |number: u64| {
@@ -79,7 +79,7 @@ async fn register_many(cluster: &Access, issuer: &ExternalAuthority, count: u64)
         .await
 }
 
-/// A leaf that sends an intermediate with it.
+/// Appends the issuer to the chain that the client presents.
 fn with_issuer(mut leaf: Leaf, issuer: &ExternalAuthority) -> Leaf {
     leaf.chain.push(issuer.chain[0].clone());
     leaf

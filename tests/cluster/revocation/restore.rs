@@ -1,4 +1,5 @@
-//! Revocations of external authorities survive a restore, from today's audit log and from a released one.
+//! Revocations of external authorities survive a restore, with the audit log of the current or an earlier
+//! release.
 
 use anyhow::{Context, Result, ensure};
 use revoq_credentials::Fingerprint;
@@ -11,7 +12,7 @@ use super::*;
 
 const SECRET: (&str, &str) = ("REVOQ_CONTROL_SECRET", fleet::SECRET);
 
-/// One replica that was never resized, with the programs given.
+/// Starts a cluster of one replica that was never resized, using the given binaries.
 async fn start(programs: Vec<(Host, std::path::PathBuf)>) -> Result<Fleet> {
     Fleet::start(Plan {
         replicas: 1,
@@ -23,7 +24,8 @@ async fn start(programs: Vec<(Host, std::path::PathBuf)>) -> Result<Fleet> {
     .await
 }
 
-/// Takes a backup, then registers a certificate below each of two authorities and revokes both: one with its root, one by time.
+/// Takes a backup, then registers a certificate below each of two authorities. Revokes one through its root,
+/// and the other by issue time.
 async fn revoke_after_a_backup(fleet: &Fleet) -> Result<[Leaf; 2]> {
     let (root, other) = (ExternalAuthority::root("Root")?, ExternalAuthority::root("Other")?);
     let line = root.intermediate("Line")?;
@@ -38,7 +40,8 @@ async fn revoke_after_a_backup(fleet: &Fleet) -> Result<[Leaf; 2]> {
     Ok(leaves)
 }
 
-/// Loses the replica, and restores it with today's programs. Returns the context for the replay.
+/// Deletes the replica's data, and restores it from the backup using the given binary. Returns the
+/// `--context` option for the replay.
 pub(super) async fn restore(fleet: &Fleet, program: std::path::PathBuf) -> Result<String> {
     std::fs::write(
         fleet.folder().join("audit.json"),
@@ -48,11 +51,11 @@ pub(super) async fn restore(fleet: &Fleet, program: std::path::PathBuf) -> Resul
     std::fs::remove_dir_all(fleet.data(0))?;
     fleet.replica_process(0).replace_program(program).await;
     let backup = fleet.folder().join("state.backup");
-    fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", backup.to_str().context("a path")?)]).await?;
+    fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", backup.to_str().context("bad path")?)]).await?;
     let context = format!("--context {}", fleet.data(0).display());
     let answers =
         || async { Ok((run(fleet, &format!("{context} audit list")).await?.code == 0).then_some(())) };
-    until("the restored replica answers", WITHIN, answers).await?;
+    until("the restored replica responds", WITHIN, answers).await?;
     Ok(context)
 }
 
@@ -67,13 +70,13 @@ async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
     let late = ExternalAuthority::root("Late")?;
     let (good, unseen) = (late.leaf("good", 0x1c)?, late.leaf("unseen", 0x1d)?);
     trust(&fleet, "late", &late, " --registration on-first-use").await?;
-    until("it is registered", WITHIN, || connect(&fleet, &good)).await?;
+    until("the certificate is registered", WITHIN, || connect(&fleet, &good)).await?;
     succeed(&fleet, "certificate revoke --issuer CN=Late --serial 0x1d --yes").await?;
     let context = restore(&fleet, binary("revoq-control")?).await?;
 
     let export = std::fs::read_to_string(fleet.folder().join("audit.json"))?;
     let mut changed: serde_json::Value = serde_json::from_str(&export)?;
-    let entries = changed["items"].as_array_mut().context("a list")?;
+    let entries = changed["items"].as_array_mut().context("`items` is not an array")?;
     let revocations: Vec<_> = entries.iter_mut().filter(|entry| entry["action"] == "revoke").collect();
     let [first, second, _] = <[_; 3]>::try_from(revocations).map_err(|all| anyhow::anyhow!("{all:?}"))?;
     first["record"] = second["record"].clone();
@@ -82,7 +85,7 @@ async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
     ensure!(refused.code != 0 && refused.err.contains("was changed"), "{refused:?}");
 
     let done = replay(&fleet, &context).await?;
-    ensure!(done.out.contains("devices are let in"), "nothing is left to do: {done:?}");
+    ensure!(done.out.contains("devices are let in"), "the replay did not finish: {done:?}");
     fleet.wait_ready().await?;
     until("a good device is accepted", WITHIN, || connect(&fleet, &good)).await?;
     for leaf in revoked.iter().chain([&unseen]) {
@@ -107,7 +110,7 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()>
     let context = restore(&fleet, binary("revoq-control")?).await?;
 
     let done = run(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
-    ensure!(done.code == 4, "the cluster stays closed: {done:?}");
+    ensure!(done.code == 4, "expected the cluster to stay closed: {done:?}");
     ensure!(done.out.contains("default/by-root") && done.out.contains("default/by-time"), "{done:?}");
     ensure!(!done.out.contains("default/later") && !done.out.contains("devices are let in"), "{done:?}");
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
@@ -115,12 +118,12 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()>
     until("a certificate that no denial may affect is accepted", WITHIN, || connect(&fleet, &later)).await?;
     ensure!(is_rejected(&fleet, &revoked[0]).await? && is_rejected(&fleet, &revoked[1]).await?);
 
-    // A later denial is as careful, until the certificate is registered again.
+    // A later denial also fails closed, until the certificate is registered again.
     let suspended = succeed(&fleet, "authority suspend other --wait").await?;
     ensure!(suspended.err.contains("later") && is_rejected(&fleet, &later).await?, "{suspended:?}");
     ensure!(fleet.status(0).await?.warnings.iter().any(|warning| warning.contains("default/later")));
     succeed(&fleet, &format!("certificate reactivate {} --wait", Fingerprint::of(&later.chain[0]))).await?;
-    ensure!(is_rejected(&fleet, &later).await?, "its path is still unknown");
+    ensure!(is_rejected(&fleet, &later).await?, "a certificate with an unknown path was accepted");
     register(&fleet, "later", &[&later.chain[0]]).await?;
     succeed(&fleet, "authority revoke other --yes --wait").await?;
     ensure!(!is_rejected(&fleet, &later).await?);
@@ -135,7 +138,7 @@ async fn the_upgrade_suspends_what_a_released_replay_missed() -> Result<()> {
     let context = restore(&fleet, released.path("revoq-control")).await?;
     replay(&fleet, &context).await?;
     fleet.wait_ready().await?;
-    let wrongly_accepted = until("the release accepts it", WITHIN, || connect(&fleet, &revoked[0])).await?;
+    let wrongly_accepted = until("the device connects", WITHIN, || connect(&fleet, &revoked[0])).await?;
 
     fleet.upgrade_replica(0).await?;
     upgrade::until_upgraded(&fleet).await?;

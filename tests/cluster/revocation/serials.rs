@@ -87,7 +87,7 @@ async fn the_reason_of_a_revocation_can_be_raised_to_compromise() -> Result<()> 
     succeed(&lab, "certificate revoke --device pump --yes").await?;
     let compromise = "certificate revoke --device pump --reason key-compromise --yes";
     succeed(&lab, compromise).await?;
-    ensure!(run(&lab, compromise).await?.code == 4, "the second time, it is a repeat");
+    ensure!(run(&lab, compromise).await?.code == 4, "the repeated revocation was not refused");
     let refused = run(&lab, "certificate sign valve --csr pump.csr").await?;
     ensure!(refused.code == 4 && refused.err.contains("generate a new key pair"), "{refused:?}");
     lab.cluster.shutdown().await;

@@ -20,7 +20,7 @@ async fn is_forbidden(lab: &Lab, line: &str) -> Result<()> {
     ensure!(refused.code != 0 && refused.err.contains("whole cluster"), "{line}: {refused:?}");
     ensure!(
         !refused.err.contains("b/") && !refused.err.contains("tenant b"),
-        "it names the other tenant: {refused:?}"
+        "the error reveals the other tenant: {refused:?}"
     );
     Ok(())
 }
@@ -44,13 +44,13 @@ async fn only_a_cluster_administrator_registers_below_another_tenants_first_use_
     }
     write(&lab, "valve", &[&below.chain[0]])?;
     is_forbidden(&lab, "certificate register valve valve.pem").await?;
-    // Revoking the twin of a certificate would cut the original.
+    // Revoking the ECDSA twin of a certificate would cut the original's sessions.
     succeed(&lab, "authority create own --tenant b").await?;
     let issued = lab.issue_in("b", "own", "meter").await?;
     write(
         &lab,
         "twin",
-        &[&revoq_credentials::x509::twin(&issued.leaf.chain[0]).expect("it has an ECDSA signature")],
+        &[&revoq_credentials::x509::twin(&issued.leaf.chain[0]).expect("the signature is ECDSA")],
     )?;
     is_forbidden(&lab, "certificate register twin twin.pem").await?;
 

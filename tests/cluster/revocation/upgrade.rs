@@ -1,4 +1,4 @@
-//! Rolling upgrades from the second release, and the repair of what it left behind.
+//! Rolling upgrades from the second release, and the repair of the state that it stored.
 
 use anyhow::{Result, ensure};
 use rcgen::KeyUsagePurpose;
@@ -50,7 +50,7 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
         fleet.agreed(WITHIN).await?;
     }
     cut_by_root(&fleet, &pump).await?;
-    // The old broker node could not carry these out in full.
+    // The old broker node cannot fully enforce these revocations.
     for line in [
         "certificate revoke --issuer CN=Line --serial 0x99 --yes",
         "certificate revoke --authority root --issued-before now --yes",
@@ -70,7 +70,7 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
     cut_by_root(&fleet, &pump).await?;
     ensure!(
         !is_rejected(&fleet, &with_issuer(line.leaf("new", 2)?, &line)).await?,
-        "the trusted intermediate keeps working"
+        "the trusted intermediate stopped working"
     );
     ensure!(
         fleet
@@ -84,7 +84,7 @@ async fn revocations_hold_at_every_step_of_a_rolling_upgrade() -> Result<()> {
 
     let mut old = tokio::process::Command::new(released.path("revoqctl"));
     let verified = run_with(old.args(["audit", "verify"]).env("REVOQ_CONTEXT", fleet.bundle_path())).await?;
-    ensure!(verified.code == 0, "the released revoqctl verifies entries with records: {verified:?}");
+    ensure!(verified.code == 0, "the released revoqctl cannot verify entries with records: {verified:?}");
     Ok(())
 }
 
@@ -121,7 +121,8 @@ async fn the_upgrade_restores_denials_that_a_wrong_clock_pruned() -> Result<()> 
     Ok(())
 }
 
-/// Only `--long` exceeds the limit, which is fixed. The model test of `revoq-credentials` covers it with a limit of two.
+/// Only `--long` exceeds the fixed limit. The model test of `revoq-credentials` covers the case with a limit
+/// of two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()> {
     let Some(released) = Released::unpack(SECOND)? else { return Ok(()) };
@@ -140,7 +141,7 @@ async fn a_root_above_too_many_certificates_waits_for_the_upgrade() -> Result<()
     );
     fleet.upgrade_broker(0).await?;
     for leaf in &sample {
-        ensure!(is_rejected(&fleet, leaf).await?, "the release's suspension now reaches every certificate");
+        ensure!(is_rejected(&fleet, leaf).await?, "the release's suspension missed a certificate");
     }
     Ok(())
 }
@@ -162,7 +163,7 @@ async fn an_intermediate_that_the_release_deleted_keeps_denying() -> Result<()> 
     until_upgraded(&fleet).await?;
     trust(&fleet, "root", &root, "").await?;
     fleet.fence(0, fleet.status(0).await?.revision).await?;
-    ensure!(is_rejected(&fleet, &pump).await?, "a root does not take the place of the intermediate");
+    ensure!(is_rejected(&fleet, &pump).await?, "trusting the root undid the revocation");
     trust(&fleet, "again", &line, "").await?;
     until("the device is accepted again", WITHIN, || connect(&fleet, &pump)).await.map(drop)
 }

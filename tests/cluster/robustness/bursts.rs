@@ -1,4 +1,5 @@
-//! Clean-session subscribers that pause: a burst is absorbed, and the node's limit falls on those that do not read.
+//! Clean-session subscribers that pause. Their queues absorb a burst, and the node's memory limit disconnects
+//! only the largest queue.
 
 use std::ops::Range;
 
@@ -43,7 +44,7 @@ async fn receive_all(link: &mut Link, numbers: Range<u32>) -> Result<()> {
         let packet = next(link).await.with_context(|| format!("message {expected}"))?;
         let Packet::Publish(publish) = packet else { bail!("{packet:?} instead of message {expected}") };
         ensure!(publish.payload.starts_with(&expected.to_be_bytes()), "message {expected} is out of order");
-        let id = publish.packet_id.context("QoS 1")?;
+        let id = publish.packet_id.context("no packet identifier")?;
         link.send(&[Packet::PubAck(Ack::new(id, ReasonCode::Success))]).await?;
     }
     Ok(())
@@ -70,7 +71,7 @@ async fn a_subscriber_that_pauses_during_20000_messages_receives_them_all() -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_limit_of_the_node_disconnects_the_largest_queue_and_counts_shared_messages_once() -> Result<()> {
+async fn the_node_limit_disconnects_the_largest_queue_and_counts_shared_messages_once() -> Result<()> {
     let limits = vec![("REVOQ_BROKER_OUTBOUND_BYTES_MAX", "4194304"), ("REVOQ_BROKER_INFLIGHT_MAX", "1")];
     let fleet = fleet(limits).await?;
     let mut publisher = connected(&tcp(&fleet), Version::V5, "publisher").await?;
@@ -87,6 +88,6 @@ async fn the_limit_of_the_node_disconnects_the_largest_queue_and_counts_shared_m
     for link in &mut paused {
         receive_all(link, 0..100).await?;
     }
-    ensure!((refused(&fleet, "outbound").await? - 1.0).abs() < 0.5, "exactly one client is disconnected");
+    ensure!((refused(&fleet, "outbound").await? - 1.0).abs() < 0.5, "expected exactly one disconnection");
     wait_for_empty_queues(&fleet).await
 }

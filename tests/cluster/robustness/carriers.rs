@@ -1,5 +1,5 @@
-//! The same slowness, where something lies between the socket and MQTT: WebSocket, secure WebSocket, QUIC. In their handshakes,
-//! in CONNECT, in a PUBLISH; in fragments of a byte each, and on a data stream.
+//! Slow clients over WebSocket, secure WebSocket and QUIC. They stall in the handshake, in CONNECT and in
+//! PUBLISH, including with one-byte WebSocket fragments and on a QUIC data stream.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -21,9 +21,9 @@ use tokio::time::{sleep, timeout};
 use super::slow::{BREATH, LIMIT, SLACK, drip, in_time, within_connect, within_publish};
 use super::{Bystander, WITHIN, connected, faults, fleet, is_well, over};
 
-/// Handshakes over QUIC that are begun and not gone on with.
+/// The number of QUIC handshakes that are started and abandoned.
 const CROWD: usize = 100;
-/// More than can be sent at a byte a second.
+/// A request that is too long to send before the timeout at one byte per second.
 const REQUEST: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\n";
 
 async fn timed_out(fleet: &Fleet) -> Result<f64> {
@@ -37,10 +37,10 @@ async fn within_request(fleet: &Fleet) -> Result<()> {
 
 async fn within_secure_request(fleet: &Fleet) -> Result<()> {
     let stream = secure(fleet.broker_at(0, ListenerKind::SecureWebSocket), fleet.tls(None)?).await?;
-    in_time("a request within TLS", drip(stream, REQUEST).await?)
+    in_time("a request over TLS", drip(stream, REQUEST).await?)
 }
 
-/// Connections that say nothing: where a request is awaited, and where a stream is.
+/// Opens connections that never send the WebSocket request or open a QUIC stream.
 async fn silent(fleet: &Fleet) -> Result<()> {
     let begun = Instant::now();
     let mut plain = TcpStream::connect(fleet.broker_at(0, ListenerKind::WebSocket)).await?;
@@ -49,12 +49,12 @@ async fn silent(fleet: &Fleet) -> Result<()> {
     let connection = dial(fleet.broker_at(0, ListenerKind::Quic), &tls).await?;
     let (mut one, mut two) = ([0; 16], [0; 16]);
     let all = futures_util::future::join3(plain.read(&mut one), within.read(&mut two), connection.closed());
-    let (plain, within, _) = timeout(WITHIN, all).await.context("they are not ended")?;
+    let (plain, within, _) = timeout(WITHIN, all).await.context("the connections were not closed")?;
     ensure!(matches!(plain, Ok(0) | Err(_)) && matches!(within, Ok(0) | Err(_)), "{plain:?}, {within:?}");
     in_time("silence", begun.elapsed())
 }
 
-/// The first datagrams of so many connections over QUIC.
+/// Captures the first datagram of each of `count` QUIC connections.
 async fn initials(fleet: &Fleet, count: usize) -> Result<Vec<Vec<u8>>> {
     let hole = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let endpoint = Endpoint::client((Ipv4Addr::LOCALHOST, 0).into())?;
@@ -63,19 +63,20 @@ async fn initials(fleet: &Fleet, count: usize) -> Result<Vec<Vec<u8>>> {
         endpoint.connect_with(config.clone(), hole.local_addr()?, "localhost").map_err(anyhow::Error::from)
     };
     let _attempts = (0..count).map(|_| connect()).collect::<Result<Vec<_>>>()?;
-    // By the connection id that its client drew, RFC 9000 section 17.2: a connection may need several, and sends them again.
+    // A connection may send several datagrams and retransmit them, so deduplicate by the random connection ID
+    // that the client chose (RFC 9000 section 17.2).
     let mut first = HashMap::new();
     let mut datagram = [0; 2048];
     while first.len() < count {
-        let size = timeout(WITHIN, hole.recv(&mut datagram)).await.context("nothing is sent")??;
+        let size = timeout(WITHIN, hole.recv(&mut datagram)).await.context("no datagram arrived")??;
         let datagram = &datagram[..size];
-        let id = datagram.get(6..6 + usize::from(datagram[5])).context("a long header")?;
+        let id = datagram.get(6..6 + usize::from(datagram[5])).context("truncated long header")?;
         first.entry(id.to_vec()).or_insert_with(|| datagram.to_vec());
     }
     Ok(first.into_values().collect())
 }
 
-/// Many handshakes that are begun, and begun again each second, keep nobody out, and end.
+/// Abandoned handshakes that are repeated every second do not block other clients, and time out.
 async fn unfinished(fleet: &Fleet) -> Result<()> {
     let before = timed_out(fleet).await?;
     let datagrams = initials(fleet, CROWD).await?;
@@ -87,14 +88,15 @@ async fn unfinished(fleet: &Fleet) -> Result<()> {
         }
         let begun = Instant::now();
         connected(&over(fleet, ListenerKind::Quic)?, Version::V5, "beside-a-crowd").await?;
-        ensure!(begun.elapsed() < LIMIT, "let in after {:?} in round {round}", begun.elapsed());
+        ensure!(begun.elapsed() < LIMIT, "accepted after {:?} in round {round}", begun.elapsed());
         sleep(Duration::from_secs(1)).await;
     }
     let counted = || async { Ok((timed_out(fleet).await? >= before + CROWD as f64).then_some(())) };
-    until("all of the crowd are ended", WITHIN, counted).await
+    until("all abandoned handshakes time out", WITHIN, counted).await
 }
 
-/// Bytes on a data stream show life too, and what is not whole there holds nobody up.
+/// Bytes on a data stream also reset the keep-alive timer, and an incomplete packet there does not block
+/// other streams.
 async fn within_data_stream(fleet: &Fleet) -> Result<()> {
     let connect = Connect { keepalive_s: 1, ..Connect::new(Version::V5, "slow-stream".parse()?) };
     let address = fleet.broker_at(0, ListenerKind::Quic);
@@ -110,12 +112,12 @@ async fn within_data_stream(fleet: &Fleet) -> Result<()> {
     let begun = Instant::now();
     let end = client.control.ended().await?;
     ensure!(end == End::Disconnect(ReasonCode::KeepAliveTimeout), "{end:?}");
-    ensure!(begun.elapsed() < SLACK, "ended {:?} after the first moment of silence", begun.elapsed());
+    ensure!(begun.elapsed() < SLACK, "closed {:?} after the client went silent", begun.elapsed());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_byte_a_second_is_ended_on_every_carrier() -> Result<()> {
+async fn slow_clients_time_out_on_every_transport() -> Result<()> {
     let fleet = fleet(vec![
         ("REVOQ_BROKER_HANDSHAKE_TIMEOUT", "2s"),
         ("REVOQ_BROKER_CONNECT_TIMEOUT", "2s"),
@@ -144,8 +146,8 @@ async fn a_byte_a_second_is_ended_on_every_carrier() -> Result<()> {
     try_join_all(all).await?;
     bystander.finish(100).await?;
     is_well(&fleet, 0.0).await?;
-    // Two requests, and three that said nothing.
-    ensure!(timed_out(&fleet).await? == before + 5.0, "handshakes that timed out");
+    // Two slow requests and three silent connections.
+    ensure!(timed_out(&fleet).await? == before + 5.0, "expected five more handshake timeouts");
     let count = async |reason: ReasonCode, expected: f64| {
         let counted = || async { Ok((faults(&fleet, reason).await? == expected).then_some(())) };
         until(&format!("{expected} ended with {reason:?}"), WITHIN, counted).await

@@ -1,4 +1,5 @@
-//! Long names, deep topics, floods and bombs: each meets its limit, with the standard's reason code, and is counted.
+//! Long identifiers, deep topics, floods and oversized packets. Each hits its limit, gets the standard's
+//! reason code, and is counted.
 
 use std::future::Future;
 
@@ -21,7 +22,7 @@ const RETAINED_MAX: usize = 50;
 const V5: Version = Version::V5;
 const V311: Version = Version::V311;
 
-/// A counter grows by that much.
+/// Runs `work`, and expects `counter` to increase by `by`.
 async fn counts<F: Future<Output = Result<f64>>>(
     what: &str,
     counter: impl Fn() -> F,
@@ -34,7 +35,8 @@ async fn counts<F: Future<Output = Result<f64>>>(
     revoq_tests::until(&format!("{what}: counted {by} times"), WITHIN, counted).await
 }
 
-/// A fault of a client of MQTT 5.0, which is told, and of one of 3.1.1, which is closed upon.
+/// Sends an invalid packet. An MQTT 5.0 client must get `reason`, and an MQTT 3.1.1 client must be
+/// disconnected without one.
 async fn fault(fleet: &Fleet, what: &str, reason: ReasonCode, packet: &Packet) -> Result<()> {
     let work = async {
         let mut link = connected(&tls(fleet)?, V5, "fault-5").await?;
@@ -84,7 +86,7 @@ async fn deep_topics(fleet: &Fleet) -> Result<()> {
     counts("deep filters", || refused(fleet, "filters"), 4.0, work).await
 }
 
-/// Ten thousand are granted, no more.
+/// A session is granted at most 10,000 subscriptions.
 async fn many_subscriptions(fleet: &Fleet) -> Result<()> {
     let work = async {
         let mut link = connected(&tls(fleet)?, V5, "many").await?;
@@ -96,7 +98,7 @@ async fn many_subscriptions(fleet: &Fleet) -> Result<()> {
         }
         let expected = [vec![ReasonCode::Success; 10_000], vec![ReasonCode::QuotaExceeded; 500]].concat();
         ensure!(codes == expected, "{} granted", codes.iter().filter(|code| !code.is_error()).count());
-        // One that it has already is none more.
+        // Replacing an existing subscription does not count against the limit.
         let again = subscribe(&mut link, &["many/1"], QoS::AtLeastOnce).await?;
         ensure!(again == [ReasonCode::GrantedQos1], "{again:?}");
         Ok(())
@@ -111,8 +113,8 @@ fn pairs(count: usize) -> Result<Vec<ForwardedProperty>> {
     (0..count).map(pair).collect()
 }
 
-/// Thousands of user properties are legal, and come as they were sent; more bytes than a CONNECT may have are closed
-/// upon.
+/// Thousands of user properties are legal, and are forwarded unchanged. A CONNECT above the size limit closes
+/// the connection.
 async fn property_bombs(fleet: &Fleet) -> Result<()> {
     let with = |count: usize| -> Result<Connect> {
         let mut connect = Connect::new(V5, "bomb".parse()?);
@@ -132,26 +134,26 @@ async fn property_bombs(fleet: &Fleet) -> Result<()> {
     link.send(&[Packet::Publish(bomb.clone())]).await?;
     match next(&mut link).await? {
         Packet::Publish(came) if came.properties.forwarded == bomb.properties.forwarded => {}
-        _ => bail!("a message with 50,000 properties came as another"),
+        _ => bail!("a message with 50,000 properties was not forwarded unchanged"),
     }
     let work = async {
         let mut link = Link::open(&tcp(fleet), V5).await?;
-        // The broker may end it before it has read all.
+        // The broker may close the connection before it has read the whole packet.
         let _ = link.send(&[Packet::Connect(Box::new(with(20_000)?))]).await;
         ended(&mut link, None).await
     };
     counts("a large CONNECT", || faults(fleet, ReasonCode::PacketTooLarge), 1.0, work).await
 }
 
-/// PUBLISH to `t`, and SUBSCRIBE to it, with these properties.
+/// Encodes a PUBLISH and a SUBSCRIBE for the topic `t` with the given properties.
 fn with_properties(properties: &[u8]) -> [Vec<u8>; 2] {
-    let length = u8::try_from(properties.len()).expect("short");
+    let length = u8::try_from(properties.len()).expect("the properties are short");
     let publish = [&[0x30, 4 + length, 0, 1, b't', length][..], properties].concat();
     let subscribe = [&[0x82, 7 + length, 0, 1, length][..], properties, &[0, 1, b't', 0]].concat();
     [publish, subscribe]
 }
 
-/// What may stand once only ends the session, in whatever packet it stands twice.
+/// Repeating a property that may appear only once is a protocol error in any packet.
 async fn repeated_properties(fleet: &Fleet) -> Result<()> {
     let expiry = [2, 0, 0, 0, 9, 2, 0, 0, 0, 9];
     let identifier = [0x0B, 1, 0x0B, 2];
@@ -176,13 +178,13 @@ async fn repeated_properties(fleet: &Fleet) -> Result<()> {
     counts("repeated properties", || faults(fleet, ReasonCode::ProtocolError), 3.0, work).await
 }
 
-/// The header alone is enough to refuse: nothing of such a packet is waited for, or kept.
+/// An oversized packet is refused from its header alone. Its body is neither awaited nor buffered.
 async fn large_packets(fleet: &Fleet) -> Result<()> {
     let work = async {
         for (version, told) in [(V5, Some(ReasonCode::PacketTooLarge)), (V311, None)] {
             let mut link = connected(&tcp(fleet), version, "large").await?;
             let mut header = BytesMut::from(&[0x30][..]);
-            // 268,435,455: the most that can be said.
+            // 268,435,455 is the largest Remaining Length.
             header.put_slice(&[0xff, 0xff, 0xff, 0x7f, 0]);
             link.send_bytes(&header).await?;
             timeout(WITHIN, ended(&mut link, told)).await??;
@@ -192,9 +194,9 @@ async fn large_packets(fleet: &Fleet) -> Result<()> {
     counts("large packets", || faults(fleet, ReasonCode::PacketTooLarge), 2.0, work).await
 }
 
-/// To the limit they are retained; beyond it they are delivered and not retained.
+/// Messages are retained up to the limit. Further ones are accepted but not retained.
 async fn retained_floods(fleet: &Fleet) -> Result<()> {
-    // The limit is for what nodes retain themselves.
+    // The limit applies only to retained messages that are stored on the broker node.
     fleet.set("sessions", "node").await?;
     let more = 30;
     let work = async {
@@ -220,12 +222,12 @@ async fn retained_floods(fleet: &Fleet) -> Result<()> {
     }
     link.send(&[Packet::PingReq]).await?;
     let last = next(&mut link).await?;
-    ensure!(last == Packet::PingResp, "{last:?} after all that are retained");
+    ensure!(last == Packet::PingResp, "received {last:?} after the last retained message");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_limit_answers_as_the_standard_asks_and_counts() -> Result<()> {
+async fn each_limit_gives_the_standard_reason_code_and_is_counted() -> Result<()> {
     let fleet = fleet(vec![("REVOQ_BROKER_RETAINED_MESSAGES_MAX", "50")]).await?;
     let bystander = Bystander::start(&fleet).await?;
     long_client_ids(&fleet).await?;

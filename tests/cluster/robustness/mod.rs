@@ -1,5 +1,6 @@
-//! Peers that mean no good, against a running broker process: it goes on serving others, its memory stays bounded, and
-//! each gets the reason code or the close that the standard asks for, counted.
+//! Malicious clients against a running broker process. The broker keeps serving other clients and its memory
+//! stays bounded. Each offender is counted, and gets the reason code or disconnection that the standard
+//! requires.
 
 mod bursts;
 mod carriers;
@@ -24,14 +25,14 @@ use revoq_tests::{Fleet, Plan};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// The broker answers, and ends what it ends, within this on the busiest machine.
+/// The time allowed for the broker to respond or close a connection, even on a very busy machine.
 const WITHIN: Duration = Duration::from_secs(20);
-/// One exchange of a client that behaves takes no longer, whatever the others do.
+/// The maximum round-trip time of a well-behaved client, whatever other clients do.
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(5);
-/// Between two of them: a test that is done in a tenth of a second sees dozens.
+/// The pause between round trips. Even a test that takes 100 ms sees dozens of them.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// What the broker serves beside MQTT over TLS.
+/// The broker's listeners in addition to MQTT over TLS.
 const BESIDE_TLS: [ListenerKind; 4] =
     [ListenerKind::Tcp, ListenerKind::WebSocket, ListenerKind::SecureWebSocket, ListenerKind::Quic];
 
@@ -39,7 +40,7 @@ fn long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
-/// A broker with these variables, and a replica. Clients need no certificate.
+/// Starts a replica, and a broker node with these environment variables. Client certificates are optional.
 async fn fleet(broker_environment: Vec<(&'static str, &'static str)>) -> Result<Fleet> {
     Fleet::start(Plan { broker_environment, ..Plan::single("optional", BESIDE_TLS) }).await
 }
@@ -56,17 +57,17 @@ fn tls(fleet: &Fleet) -> Result<Route> {
     Ok(Route::Tls(fleet.broker(0), fleet.tls(None)?))
 }
 
-/// What limits refused, by the name of the limit.
+/// Returns the number of refusals caused by the named limit.
 async fn refused(fleet: &Fleet, limit: &str) -> Result<f64> {
     fleet.metric(0, "revoq_broker_limit_refusals_total", &format!("limit=\"{limit}\"")).await
 }
 
-/// Sessions that a fault ended with this reason code.
+/// Returns the number of sessions that a client fault ended with this reason code.
 async fn faults(fleet: &Fleet, reason: ReasonCode) -> Result<f64> {
     fleet.metric(0, "revoq_broker_session_faults_total", &format!("reason=\"{}\"", reason.name())).await
 }
 
-/// A client on which the broker did not decide yet.
+/// Sends CONNECT, and returns the connection and the broker's response.
 async fn open(route: &Route, connect: Connect) -> Result<(Link, Packet)> {
     let attempt = async {
         let mut link = Link::open(route, connect.version).await?;
@@ -77,7 +78,7 @@ async fn open(route: &Route, connect: Connect) -> Result<(Link, Packet)> {
     timeout(WITHIN, attempt).await.context("no CONNACK")?
 }
 
-/// A client that is let in.
+/// Connects, and expects the client to be accepted.
 async fn connected(route: &Route, version: Version, client_id: &str) -> Result<Link> {
     match open(route, Connect::new(version, client_id.parse()?)).await? {
         (link, Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success => Ok(link),
@@ -86,11 +87,11 @@ async fn connected(route: &Route, version: Version, client_id: &str) -> Result<L
 }
 
 async fn next(link: &mut Link) -> Result<Packet> {
-    let packet = timeout(WITHIN, link.read()).await.context("no packet came")??;
+    let packet = timeout(WITHIN, link.read()).await.context("no packet arrived")??;
     packet.context("the stream ended")
 }
 
-/// Subscribes; the codes.
+/// Subscribes, and returns the reason codes of SUBACK.
 async fn subscribe(link: &mut Link, filters: &[&str], qos: QoS) -> Result<Vec<ReasonCode>> {
     let options = SubscribeOptions { qos, ..SubscribeOptions::default() };
     let subscription = |filter: &&str| -> Result<Subscription> {
@@ -112,7 +113,8 @@ fn publish(topic: &str, qos: QoS, packet_id: u16, payload: Bytes) -> Result<Publ
     Ok(Publish { dup: false, qos, retain: false, topic, packet_id, properties, payload })
 }
 
-/// MQTT 5.0 is told why; then the stream ends. Older versions are not told.
+/// Expects the connection to close after DISCONNECT with `reason`, or without DISCONNECT if `reason` is
+/// `None`.
 async fn ended(link: &mut Link, reason: Option<ReasonCode>) -> Result<()> {
     let mut told = None;
     let end = timeout(WITHIN, async {
@@ -122,12 +124,12 @@ async fn ended(link: &mut Link, reason: Option<ReasonCode>) -> Result<()> {
             }
         }
     });
-    end.await.with_context(|| format!("not ended; {reason:?} expected"))?;
-    ensure!(told == reason, "told {told:?}, not {reason:?}");
+    end.await.with_context(|| format!("the connection is still open; expected {reason:?}"))?;
+    ensure!(told == reason, "expected {reason:?}, received {told:?}");
     Ok(())
 }
 
-/// A client that behaves, from its start to its [`Bystander::finish`].
+/// A well-behaved client that exchanges messages until [`Bystander::finish`] is called.
 struct Bystander {
     is_over: Arc<AtomicBool>,
     task: JoinHandle<Result<usize>>,
@@ -143,9 +145,9 @@ impl Bystander {
             let mut exchanges = 0;
             while !over.load(Ordering::SeqCst) {
                 let begun = Instant::now();
-                timeout(WITHIN, exchange(&mut link)).await.context("a client that behaves hangs")??;
+                timeout(WITHIN, exchange(&mut link)).await.context("the well-behaved client hangs")??;
                 let took = begun.elapsed();
-                ensure!(took < EXCHANGE_WITHIN, "an exchange of a client that behaves took {took:?}");
+                ensure!(took < EXCHANGE_WITHIN, "a round trip of the well-behaved client took {took:?}");
                 exchanges += 1;
                 tokio::time::sleep(PAUSE).await;
             }
@@ -154,16 +156,16 @@ impl Bystander {
         Ok(Bystander { is_over, task })
     }
 
-    /// It had so many exchanges at least, and nothing disturbed it.
+    /// Checks that the client was never disrupted, and completed at least `at_least` round trips.
     async fn finish(self, at_least: usize) -> Result<()> {
         self.is_over.store(true, Ordering::SeqCst);
         let exchanges = self.task.await??;
-        ensure!(exchanges >= at_least, "a client that behaves had {exchanges} exchanges");
+        ensure!(exchanges >= at_least, "the well-behaved client completed only {exchanges} round trips");
         Ok(())
     }
 }
 
-/// Publishes to itself, and acknowledges what comes.
+/// Publishes to the client's own subscription, and acknowledges the delivery.
 async fn exchange(link: &mut Link) -> Result<()> {
     let packet = publish("bystander", QoS::AtLeastOnce, 1, Bytes::from_static(b"well"))?;
     link.send(&[Packet::Publish(packet)]).await?;
@@ -172,7 +174,7 @@ async fn exchange(link: &mut Link) -> Result<()> {
         match next(link).await? {
             Packet::PubAck(_) => acknowledged = true,
             Packet::Publish(publish) => {
-                let id = publish.packet_id.context("QoS 1")?;
+                let id = publish.packet_id.context("no packet identifier")?;
                 link.send(&[Packet::PubAck(revoq_mqtt::Ack::new(id, ReasonCode::Success))]).await?;
                 came = true;
             }
@@ -182,11 +184,12 @@ async fn exchange(link: &mut Link) -> Result<()> {
     Ok(())
 }
 
-/// It runs, it did not panic, and everything that was opened is closed.
+/// Checks that the broker is running and ready, has not panicked, and has at most `connections` connections
+/// left.
 async fn is_well(fleet: &Fleet, connections: f64) -> Result<()> {
-    ensure!(fleet.broker_process(0).is_running().await?, "the broker has ended");
+    ensure!(fleet.broker_process(0).is_running().await?, "the broker has exited");
     ensure!(!fleet.broker_process(0).log().contains("panicked"), "the broker panicked");
-    revoq_tests::until("only those that behave are connected", WITHIN, || async {
+    revoq_tests::until("the remaining connections are closed", WITHIN, || async {
         Ok((fleet.metric(0, "revoq_broker_connections", "").await? <= connections).then_some(()))
     })
     .await?;

@@ -1,4 +1,5 @@
-//! Subscribers that do not read while much is published: their windows close, and memory stays bounded.
+//! Subscribers that stop reading under heavy load. Their receive windows fill up, and the broker's memory
+//! stays bounded.
 
 use std::time::Duration;
 
@@ -12,18 +13,19 @@ use tokio::sync::Semaphore;
 
 use super::{Bystander, connected, faults, fleet, is_well, next, over, publish, subscribe, tcp, tls};
 
-/// Half of them with QoS 0, half with QoS 1; one of each over each transport.
+/// Stalled subscribers: one with QoS 0 and one with QoS 1 on each transport.
 const READERS: usize = 10;
 const MESSAGES: u32 = 6_000;
 const PAYLOAD: usize = 8 * 1024;
-/// PUBLISH packets under way.
+/// The number of PUBLISH packets in flight.
 const WINDOW: u32 = 64;
-/// Of all messages, which are shared, and of what the sockets hold: far below what was published times readers.
+/// Allows for one shared copy of every message, and for socket buffers. This is far less than a copy per
+/// subscriber.
 const GAIN_KIB_MAX: u64 = 96 * 1024;
 const CONNECTIONS: &str = "revoq_broker_connections";
 const WITHIN: Duration = Duration::from_secs(40);
 
-/// Publishes everything, a window at a time, as fast as the one who reads takes it: its queue is bounded too.
+/// Publishes all messages one window at a time. Paced by the reading subscriber, whose queue is bounded too.
 async fn publish_all(mut link: Link, room: &Semaphore) -> Result<()> {
     let filling = vec![b'.'; PAYLOAD];
     for first in (0..MESSAGES).step_by(WINDOW as usize) {
@@ -47,13 +49,13 @@ async fn publish_all(mut link: Link, room: &Semaphore) -> Result<()> {
     Ok(())
 }
 
-/// Gets everything, in order.
+/// Expects every message, in order.
 async fn read_all(mut link: Link, room: &Semaphore) -> Result<()> {
     for expected in 0..MESSAGES {
         let Packet::Publish(publish) = next(&mut link).await? else { bail!("PUBLISH expected") };
         let number = publish.payload.first_chunk().map(|bytes| u32::from_be_bytes(*bytes));
-        ensure!(number == Some(expected), "{number:?} in place of {expected}");
-        let id: PacketId = publish.packet_id.context("QoS 1")?;
+        ensure!(number == Some(expected), "expected {expected}, received {number:?}");
+        let id: PacketId = publish.packet_id.context("no packet identifier")?;
         link.send(&[Packet::PubAck(Ack::new(id, ReasonCode::Success))]).await?;
         room.add_permits(1);
     }
@@ -66,7 +68,7 @@ async fn cut(fleet: &Fleet) -> Result<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn those_that_do_not_read_lose_qos_0_or_their_connection_and_disturb_nobody() -> Result<()> {
+async fn stalled_subscribers_lose_qos_0_messages_or_their_connection_and_disturb_no_others() -> Result<()> {
     let fleet = fleet(vec![
         ("REVOQ_BROKER_QUEUE_MESSAGES_MAX", "500"),
         ("REVOQ_BROKER_QUEUE_BYTES_MAX", "2097152"),
@@ -97,19 +99,19 @@ async fn those_that_do_not_read_lose_qos_0_or_their_connection_and_disturb_nobod
     tokio::try_join!(publish_all(publisher, &room), read_all(reader, &room))?;
     let after = fleet.broker_process(0).resident_kib().await?;
     eprintln!("resident: {before} KiB before, {after} KiB after");
-    ensure!(after < before + GAIN_KIB_MAX, "{after} KiB after {before} KiB");
+    ensure!(after < before + GAIN_KIB_MAX, "memory grew from {before} KiB to {after} KiB");
     let half = (READERS / 2) as f64;
-    until("those at QoS 1 are cut", WITHIN, || async { Ok((cut(&fleet).await? >= half).then_some(())) })
+    until("the QoS 1 readers are cut", WITHIN, || async { Ok((cut(&fleet).await? >= half).then_some(())) })
         .await?;
-    ensure!(cut(&fleet).await? == half, "others were cut");
+    ensure!(cut(&fleet).await? == half, "other clients were cut too");
     let left = || async { Ok((fleet.metric(0, CONNECTIONS, "").await? == others + half).then_some(())) };
-    until("their connections are gone", WITHIN, left).await?;
-    // The one over QUIC may have room for the closing word, which its QUIC stack takes for it.
+    until("their connections are closed", WITHIN, left).await?;
+    // The QUIC subscriber may avoid a reset, because its QUIC stack may still accept the final packet.
     let resets = fleet.metric(0, "revoq_broker_resets_total", "").await?;
     ensure!(resets >= half - 1.0, "{resets} of {half} sockets were reset");
     let dropped = fleet.metric(0, "revoq_broker_dropped_messages_total", "").await?;
-    ensure!(dropped > f64::from(MESSAGES), "{dropped} messages of QoS 0 were dropped");
-    // Those at QoS 0 are connected still, and get what was kept for them.
+    ensure!(dropped > f64::from(MESSAGES), "only {dropped} QoS 0 messages were dropped");
+    // The QoS 0 subscribers are still connected, and receive the messages that remained queued.
     for link in &mut idle[..READERS / 2] {
         link.send(&[Packet::PingReq]).await?;
         while next(link).await? != Packet::PingResp {}

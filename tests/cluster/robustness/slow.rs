@@ -1,4 +1,5 @@
-//! Peers that send a byte a second (slow-loris): before TLS, in its handshake, in CONNECT, in a PUBLISH.
+//! Clients that send one byte per second (Slowloris): in the first TLS record, in the handshake, in CONNECT
+//! and in PUBLISH.
 
 use std::time::{Duration, Instant};
 
@@ -13,15 +14,15 @@ use tokio::time::{sleep, timeout};
 
 use super::{Bystander, WITHIN, ended, faults, fleet, is_well, next, open, tcp, tls};
 
-/// As the broker is told.
+/// The handshake and CONNECT timeouts that the broker is configured with.
 pub(super) const LIMIT: Duration = Duration::from_secs(2);
-/// What a busy machine may take to notice.
+/// Allowance for a busy machine to notice a timeout.
 pub(super) const SLACK: Duration = Duration::from_secs(3);
 const CROWD: usize = 300;
-/// Between bytes of a PUBLISH; the cut-off is at 1.5 s.
+/// The pause between the bytes of a PUBLISH. The keep-alive timeout is 1.5 s.
 pub(super) const BREATH: Duration = Duration::from_millis(800);
 
-/// Sends a byte a second until the broker ends the connection; after how long it did.
+/// Sends one byte per second until the broker closes the connection, and returns the elapsed time.
 pub(super) async fn drip(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> Result<Duration> {
     let begun = Instant::now();
     let mut scrap = [0; 256];
@@ -32,12 +33,12 @@ pub(super) async fn drip(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes:
         if let Ok(Ok(0) | Err(_)) = timeout(Duration::from_secs(1), stream.read(&mut scrap)).await {
             return Ok(begun.elapsed());
         }
-        ensure!(begun.elapsed() < WITHIN, "it is not ended");
+        ensure!(begun.elapsed() < WITHIN, "the connection is still open");
     }
-    anyhow::bail!("all was sent")
+    anyhow::bail!("all bytes were sent before the timeout")
 }
 
-/// The beginning of a real handshake.
+/// Returns a real `ClientHello`.
 fn client_hello(fleet: &Fleet) -> Result<Vec<u8>> {
     let name = ServerName::try_from("localhost")?;
     let mut connection = rustls::ClientConnection::new(fleet.tls(None)?, name)?;
@@ -49,17 +50,18 @@ fn client_hello(fleet: &Fleet) -> Result<Vec<u8>> {
 }
 
 pub(super) fn in_time(what: &str, took: Duration) -> Result<()> {
-    ensure!(took >= LIMIT.mul_f64(0.9) && took < LIMIT + SLACK, "{what}: ended after {took:?}");
+    ensure!(took >= LIMIT.mul_f64(0.9) && took < LIMIT + SLACK, "{what}: closed after {took:?}");
     Ok(())
 }
 
 async fn before_tls(fleet: &Fleet) -> Result<()> {
-    // Only what begins like TLS is waited for: the header of a record, and the start of a message.
+    // The broker waits only for input that looks like TLS: a record header and the start of a handshake
+    // message.
     let stream = TcpStream::connect(fleet.broker(0)).await?;
     in_time("a record", drip(stream, &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3]).await?)?;
     let stream = TcpStream::connect(fleet.broker(0)).await?;
     let took = drip(stream, &[0x10; 30]).await?;
-    ensure!(took < LIMIT, "a first byte that is not of TLS: ended after {took:?}");
+    ensure!(took < LIMIT, "a non-TLS first byte: closed after {took:?}");
     Ok(())
 }
 
@@ -68,11 +70,11 @@ async fn within_tls(fleet: &Fleet) -> Result<()> {
     in_time("a handshake", drip(stream, &client_hello(fleet)?).await?)
 }
 
-/// One that says nothing.
+/// Opens a connection that sends nothing.
 async fn silent(fleet: &Fleet) -> Result<()> {
     let begun = Instant::now();
     let mut stream = TcpStream::connect(fleet.broker(0)).await?;
-    let read = timeout(WITHIN, stream.read(&mut [0; 16])).await.context("it is not ended")?;
+    let read = timeout(WITHIN, stream.read(&mut [0; 16])).await.context("the connection is still open")?;
     ensure!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     in_time("silence", begun.elapsed())
 }
@@ -80,20 +82,21 @@ async fn silent(fleet: &Fleet) -> Result<()> {
 pub(super) async fn within_connect(route: &Route) -> Result<()> {
     let mut link = Link::open(route, Version::V5).await?;
     let begun = Instant::now();
-    // A whole CONNECT has 30 bytes.
+    // The complete CONNECT would have 30 bytes.
     for byte in [0x10, 28, 0, 4, b'M', b'Q', b'T', b'T', 5, 2, 0, 60, 0, 0, 15, b's', b'l', b'o'] {
         if link.send_bytes(&[byte]).await.is_err() {
             break;
         }
         if let Ok(bytes) = timeout(Duration::from_secs(1), link.read_bytes()).await {
-            ensure!(bytes.is_empty(), "an answer: {bytes:02x?}");
+            ensure!(bytes.is_empty(), "unexpected response: {bytes:02x?}");
             break;
         }
     }
     in_time("CONNECT", begun.elapsed())
 }
 
-/// Bytes of a packet show life: it goes on while they come, and one and a half times the keep-alive after the last.
+/// Every byte of a packet resets the keep-alive timer. The connection closes 1.5 times the keep-alive after
+/// the last byte.
 pub(super) async fn within_publish(route: &Route, client_id: &str) -> Result<()> {
     let connect = Connect { keepalive_s: 1, ..Connect::new(Version::V5, client_id.parse()?) };
     let (mut link, answer) = open(route, connect).await?;
@@ -101,16 +104,16 @@ pub(super) async fn within_publish(route: &Route, client_id: &str) -> Result<()>
     for byte in [0x30, 100, 0, 1, b't', 0] {
         link.send_bytes(&[byte]).await?;
         let came = timeout(BREATH, next(&mut link)).await;
-        ensure!(came.is_err(), "{came:?} while bytes come");
+        ensure!(came.is_err(), "received {came:?} while still sending");
     }
     let begun = Instant::now();
     ended(&mut link, Some(ReasonCode::KeepAliveTimeout)).await?;
     let took = begun.elapsed();
-    ensure!(took < SLACK, "ended {took:?} after the first moment of silence");
+    ensure!(took < SLACK, "closed {took:?} after the client went silent");
     Ok(())
 }
 
-/// Many at a time keep nobody out.
+/// Many stalled handshakes do not block other clients.
 async fn crowd(fleet: &Fleet) -> Result<()> {
     let mut crowd = Vec::new();
     for _ in 0..CROWD {
@@ -120,17 +123,17 @@ async fn crowd(fleet: &Fleet) -> Result<()> {
     }
     let begun = Instant::now();
     super::connected(&tls(fleet)?, Version::V311, "beside-a-crowd").await?;
-    ensure!(begun.elapsed() < LIMIT, "let in after {:?}", begun.elapsed());
+    ensure!(begun.elapsed() < LIMIT, "accepted after {:?}", begun.elapsed());
     sleep(LIMIT).await;
     for mut stream in crowd {
-        let read = timeout(SLACK, stream.read(&mut [0; 16])).await.context("one of a crowd is not ended")?;
+        let read = timeout(SLACK, stream.read(&mut [0; 16])).await.context("a connection is still open")?;
         ensure!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_byte_a_second_holds_nothing_up_and_is_ended() -> Result<()> {
+async fn slow_clients_time_out_and_block_no_others() -> Result<()> {
     let fleet =
         fleet(vec![("REVOQ_BROKER_HANDSHAKE_TIMEOUT", "2s"), ("REVOQ_BROKER_CONNECT_TIMEOUT", "2s")]).await?;
     let bystander = Bystander::start(&fleet).await?;

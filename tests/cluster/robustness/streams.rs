@@ -1,5 +1,5 @@
-//! Random, truncated and mutated streams: 20,000, a million where `REVOQ_LONG` is set. `REVOQ_STREAMS_SEED` sends the
-//! same streams again.
+//! Random, truncated and mutated byte streams: 20,000 by default, and a million if `REVOQ_LONG` is set. Set
+//! `REVOQ_STREAMS_SEED` to reproduce a run.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,15 +24,16 @@ use super::{Bystander, WITHIN, fleet, is_well, long, publish, tls};
 
 const STREAMS: u64 = 20_000;
 const STREAMS_LONG: u64 = 1_000_000;
-/// Streams at a time.
+/// The number of concurrent streams.
 const WORKERS: u64 = 32;
-/// One of so many is sent within TLS, one of so many in place of TLS, and of one of so many the end is awaited.
+/// Sampling intervals: one stream in 40 is sent over TLS, one in 10 as plaintext to the TLS port, and for one
+/// in 10 the test waits until the broker closes the connection.
 const WITHIN_TLS: u64 = 40;
 const FOR_TLS: u64 = 10;
 const AWAITED: u64 = 10;
-/// A stream that does not end at once is left after this.
+/// Other connections are abandoned if they are still open after this long.
 const LEFT_AFTER: Duration = Duration::from_millis(3);
-/// Of memory that the broker may gain over what it has after the first tenth: allocators keep some.
+/// The allowed memory growth after the first tenth of the streams. Allocators retain some freed memory.
 const GAIN_KIB_MAX: u64 = 48 * 1024;
 const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 
@@ -65,7 +66,7 @@ impl Streams {
             2 => bytes[at] ^= 1 << self.below(8),
             3 => bytes.insert(at, self.0.random()),
             4 => _ = bytes.remove(at),
-            // A length or a flag is where small numbers are.
+            // Put boundary values near the start, where the lengths and flags are.
             _ => bytes[at.min(20)] = [0, 1, 0x7f, 0x80, 0xff][self.below(5)],
         }
     }
@@ -75,29 +76,29 @@ impl Streams {
         let mut out = BytesMut::new();
         if self.below(12) > 0 {
             let connect = Packet::Connect(Box::new(self.connect(version)));
-            encode(&connect, version, &mut out).expect("a packet that a client can send");
+            encode(&connect, version, &mut out).expect("the packet is valid");
         }
         for _ in 0..self.below(5) {
             let packet = self.packet();
-            encode(&packet, version, &mut out).expect("a packet that a client can send");
+            encode(&packet, version, &mut out).expect("the packet is valid");
         }
         out
     }
 
     fn connect(&mut self, version: Version) -> Connect {
-        let client_id = format!("stream-{}", self.below(5_000)).parse().expect("a client id");
+        let client_id = format!("stream-{}", self.below(5_000)).parse().expect("a valid client id");
         let mut connect = Connect::new(version, client_id);
         connect.clean_start = self.below(4) > 0;
-        connect.keepalive_s = u16::try_from(self.below(3)).expect("small");
+        connect.keepalive_s = u16::try_from(self.below(3)).expect("fits in u16");
         connect.properties.session_expiry_s = (self.below(4) == 0).then_some(60);
         if self.below(4) == 0 {
-            connect.username = Some("name".parse().expect("text"));
+            connect.username = Some("name".parse().expect("valid text"));
             connect.password = Some(Bytes::from_static(b"secret"));
         }
         connect.will = (self.below(4) == 0).then(|| Will {
             qos: QoS::AtLeastOnce,
             retain: self.below(2) == 0,
-            topic: "streams/will".parse().expect("a topic"),
+            topic: "streams/will".parse().expect("a valid topic"),
             payload: Bytes::from_static(b"gone"),
             delay_s: 0,
             properties: Default::default(),
@@ -106,16 +107,16 @@ impl Streams {
     }
 
     fn packet(&mut self) -> Packet {
-        let id = PacketId::new(u16::try_from(1 + self.below(9)).expect("small")).expect("not zero");
+        let id = PacketId::new(u16::try_from(1 + self.below(9)).expect("fits in u16")).expect("not zero");
         let topic = format!("streams/{}", self.below(2_000));
         let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][self.below(3)];
         let (filter, user_properties) =
-            (format!("streams/{}/#", self.below(50)).parse().expect("a filter"), Default::default());
+            (format!("streams/{}/#", self.below(50)).parse().expect("a valid filter"), Default::default());
         match self.below(10) {
             0..4 => {
                 let size = if self.below(50) == 0 { 50_000 } else { 100 };
                 let payload = vec![b'p'; self.below(size)].into();
-                let mut publish = publish(&topic, qos, id.get(), payload).expect("a topic");
+                let mut publish = publish(&topic, qos, id.get(), payload).expect("a valid topic");
                 publish.retain = self.below(3) == 0;
                 Packet::Publish(publish)
             }
@@ -139,19 +140,19 @@ impl Streams {
     }
 }
 
-/// Sends bytes, and sees the broker end the connection if it is `awaited`.
+/// Sends bytes. If `awaited` is set, expects the broker to close the connection.
 async fn send(address: std::net::SocketAddr, bytes: &[u8], awaited: bool) -> Result<()> {
     let mut stream = TcpStream::connect(address).await?;
-    // It may close before it has read all: that is an answer.
+    // A write error is acceptable: the broker may close the connection before it has read everything.
     let written = timeout(WITHIN, stream.write_all(bytes)).await.context("the broker does not read")?;
     let mut scrap = vec![0; 4096];
     if awaited && written.is_ok() && stream.shutdown().await.is_ok() {
         let end = async { while let Ok(1..) = stream.read(&mut scrap).await {} };
-        return timeout(WITHIN, end).await.context("the broker does not end a stream that has ended");
+        return timeout(WITHIN, end).await.context("the broker did not close the connection after EOF");
     }
     let end = async { while let Ok(1..) = stream.read(&mut scrap).await {} };
     let _ = timeout(LEFT_AFTER, end).await;
-    // No port is left waiting: there are fewer of them than streams.
+    // Avoid `TIME_WAIT`, because there are fewer ports than streams.
     stream.set_zero_linger()?;
     Ok(())
 }
@@ -166,7 +167,7 @@ async fn send_within(route: &Route, bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Takes numbers of streams until all are taken.
+/// Claims stream numbers and sends those streams, up to `end`.
 async fn work(fleet: Arc<Fleet>, next: Arc<AtomicU64>, end: u64, seed: u64) -> Result<()> {
     let secure = tls(&fleet)?;
     loop {
@@ -180,7 +181,7 @@ async fn work(fleet: Arc<Fleet>, next: Arc<AtomicU64>, end: u64, seed: u64) -> R
         let sent = match number {
             number if number.is_multiple_of(WITHIN_TLS) => send_within(&secure, &bytes).await,
             number if number.is_multiple_of(FOR_TLS) => {
-                // The beginning of a handshake, or what looks like one.
+                // Half of these streams start like a `ClientHello`.
                 let hello = [&[0x16, 3, 1, 0, 200, 1, 0, 0, 196, 3, 3][..], &bytes].concat();
                 send(fleet.broker(0), &hello[streams.below(2) * 11..], true).await
             }
@@ -200,9 +201,9 @@ async fn send_all(fleet: &Arc<Fleet>, from: u64, to: u64, seed: u64) -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_truncated_and_mutated_streams_leave_it_serving() -> Result<()> {
+async fn the_broker_survives_random_truncated_and_mutated_streams() -> Result<()> {
     let seed = match std::env::var("REVOQ_STREAMS_SEED") {
-        Ok(text) => text.parse().context("REVOQ_STREAMS_SEED is a whole number")?,
+        Ok(text) => text.parse().context("REVOQ_STREAMS_SEED must be an integer")?,
         Err(_) => rand::rng().random_range(0..1_000_000),
     };
     eprintln!("REVOQ_STREAMS_SEED={seed}");
@@ -224,9 +225,9 @@ async fn random_truncated_and_mutated_streams_leave_it_serving() -> Result<()> {
     is_well(&fleet, 0.0).await?;
     let after = fleet.broker_process(0).resident_kib().await?;
     eprintln!("resident: {before} KiB after the first tenth, {after} KiB after all");
-    ensure!(after < before + GAIN_KIB_MAX, "{after} KiB after {before} KiB");
+    ensure!(after < before + GAIN_KIB_MAX, "memory grew from {before} KiB to {after} KiB");
     let faults = fleet.metric(0, "revoq_broker_session_faults_total", "").await?;
     let admitted = fleet.metric(0, "revoq_broker_admitted_total", "").await?;
-    ensure!(faults > 100.0 && admitted > 100.0, "{faults} faults, {admitted} let in: nothing was tried");
+    ensure!(faults > 100.0 && admitted > 100.0, "too few faults ({faults}) or admissions ({admitted})");
     Ok(())
 }

@@ -103,7 +103,7 @@ async fn will_on_cut_applies_to_a_suspended_tenant() -> Result<()> {
     with_timers(async |seconds| tenant_suspended("node", seconds).await).await
 }
 
-/// The labels of a deleted device are gone, and with them the policy that denied its will.
+/// Deleting a device removes its labels, so the policy that denied its will can no longer be evaluated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_will_that_depends_on_the_labels_of_a_deleted_device_is_dropped() -> Result<()> {
     for sessions in ["replicated", "node"] {

@@ -37,7 +37,7 @@ async fn the_wills_of_a_killed_node_are_authorized() -> Result<()> {
 
 /// The fence completes without the paused node, which wakes up with a view that still allows the will.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_lease_does_not_decide_by_its_old_view() -> Result<()> {
+async fn a_node_without_a_lease_does_not_authorize_wills_from_a_stale_view() -> Result<()> {
     for sessions in ["replicated", "node"] {
         let fleet = start(sessions, &[("lease", "3s"), ("stale_grace", "1s")]).await?;
         let device = fleet.issue("device").await?;

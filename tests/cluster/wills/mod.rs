@@ -1,7 +1,7 @@
-//! A will is authorized when it fires, however it fires.
+//! A will is authorized at the time it fires, whatever triggers it.
 //!
-//! Every will here is retained, and its client id is its topic. Tests wait until the expected number of wills is counted as dropped,
-//! and then compare what was published.
+//! Every will here is retained, and its client id is its topic. Tests wait until the expected number of wills
+//! is counted as dropped, and then check which wills were published.
 
 mod credentials;
 mod faults;
@@ -18,13 +18,13 @@ use revoq_tests::{Client, Device, Fleet, Plan, until};
 use tokio::time::timeout;
 
 const WITHIN: Duration = Duration::from_secs(90);
-/// How long a subscriber listens for messages that must not come.
+/// How long a subscriber waits to confirm that no further message arrives.
 const QUIET: Duration = Duration::from_millis(300);
 /// A delay or session expiry that no test outlasts, in seconds.
 const NEVER: u32 = 3600;
 const OPEN: &str = "allow connect\nallow publish,subscribe #\nallow publish,subscribe $SYS/#";
 
-/// One replica and two broker nodes.
+/// Starts one replica and two broker nodes.
 async fn start(sessions: &'static str, more: &[(&'static str, &'static str)]) -> Result<Fleet> {
     let settings = [&[("sessions", sessions)], more].concat();
     let fleet = Fleet::start(Plan { replicas: 1, brokers: 2, settings, ..Plan::default() }).await?;
@@ -35,7 +35,8 @@ async fn start(sessions: &'static str, more: &[(&'static str, &'static str)]) ->
     Ok(fleet)
 }
 
-/// The leader enables `member-search` after it has submitted the rule for wills.
+/// Waits until the message log authorizes wills. The leader enables `member-search` after it has submitted
+/// the rule for wills.
 async fn wait_enabled(fleet: &Fleet) -> Result<()> {
     until("the message log authorizes wills", WITHIN, || async {
         let features = fleet.status(0).await.map(|status| status.features).unwrap_or_default();
@@ -44,7 +45,8 @@ async fn wait_enabled(fleet: &Fleet) -> Result<()> {
     .await
 }
 
-/// Sets the policy of all clients, and waits for its fence. What these statements do not decide is allowed.
+/// Sets the policy of all clients, and waits for its fence. Operations that `statements` do not match are
+/// allowed.
 async fn set_policy(fleet: &Fleet, statements: &str) -> Result<()> {
     fleet.apply_policy("all", &format!("{statements}\n{OPEN}"), Clients::All(All {})).await.map(drop)
 }
@@ -85,7 +87,7 @@ async fn wait_connected(fleet: &Fleet, expected: usize) -> Result<()> {
     .await
 }
 
-/// Waits until the processes that run have counted so many dropped wills for this cause.
+/// Waits until the running processes have counted `expected` dropped wills for this cause.
 async fn wait_dropped(fleet: &Fleet, cause: &str, expected: usize) -> Result<()> {
     let count = || async {
         let mut pages = Vec::new();
@@ -108,7 +110,7 @@ async fn wait_dropped(fleet: &Fleet, cause: &str, expected: usize) -> Result<()>
     Ok(())
 }
 
-/// The subscriber receives one message on each of these topics, and no other.
+/// Expects exactly one message on each of these topics, and no others.
 async fn expect(subscriber: &mut Client, topics: &[String]) -> Result<()> {
     let mut missing: BTreeSet<&String> = topics.iter().collect();
     while !missing.is_empty() {
@@ -121,7 +123,7 @@ async fn expect(subscriber: &mut Client, topics: &[String]) -> Result<()> {
     }
 }
 
-/// Broker node `n` has retained messages on exactly these topics below `wills`.
+/// Checks that broker node `n` has retained messages on exactly these topics below `wills`.
 async fn expect_retained(fleet: &Fleet, n: usize, topics: &[String]) -> Result<()> {
     let mut reader = connect(fleet, n, &fleet.issue("reader").await?, without_will("reader", 0)?).await?;
     reader.subscribe("wills/#").await?;
@@ -141,7 +143,8 @@ impl Timer {
     }
 }
 
-/// Repeats a scenario with longer timers until the machine is fast enough for them. It returns whether that was so.
+/// Repeats a scenario with longer timers until it returns `true`, which means that it completed its change
+/// before the timer expired.
 async fn with_timers(scenario: impl AsyncFn(u32) -> Result<bool>) -> Result<()> {
     for seconds in [3, 8, 18] {
         if scenario(seconds).await? {

@@ -11,7 +11,7 @@ use super::{
     with_timers, with_will, without_will,
 };
 
-/// How a will fires.
+/// An event that fires a will.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Way {
     CleanSessionBreaks,
@@ -58,7 +58,7 @@ impl Way {
         }
     }
 
-    /// The client is offline when the policy changes.
+    /// Returns whether the client is offline when the policy changes.
     fn is_offline(self) -> bool {
         matches!(self, Way::DelayEnds | Way::SessionExpires | Way::CleanStart | Way::Purge)
     }
@@ -127,9 +127,9 @@ async fn the_policy_at_the_time_of_firing_decides_with_node_sessions() -> Result
     with_timers(async |seconds| every_way("node", seconds).await).await
 }
 
-/// No policy asked for labels, username or certificate while the clients were connected.
+/// No policy needed the labels, username or certificate while the clients were connected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policies_know_the_attributes_of_an_offline_client() -> Result<()> {
+async fn policies_can_use_the_attributes_of_an_offline_client() -> Result<()> {
     let attributes = [
         ("label.site", "north"),
         ("username", "alice"),

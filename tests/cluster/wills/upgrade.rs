@@ -1,4 +1,4 @@
-//! Wills that a release stored, through a rolling upgrade.
+//! Wills stored by an earlier release, during and after a rolling upgrade.
 
 use anyhow::{Result, ensure};
 use revoq_tests::process::binary;
@@ -30,7 +30,7 @@ async fn wills_stored_by_a_release_are_authorized_after_a_rolling_upgrade() -> R
     fleet.start_broker(0).await?;
     fleet.upgrade_replica(0).await?;
     fleet.upgrade_replica(1).await?;
-    // Replicas of both releases apply the new broker node's commands. One that diverges stops.
+    // Replicas of both releases apply the new broker node's commands. A replica that diverged would stop.
     let mut published = vec!["wills/mixed".to_owned()];
     connect(&fleet, 0, &device, with_will("wills/mixed", 0, 0)?).await?;
     let denied = with_will("wills/removed", NEVER, NEVER)?.will;
