@@ -1,9 +1,9 @@
-//! The one source of chance: everything that a run draws comes from here, so that a seed is a run.
+//! The only source of randomness in a run, so the seed determines the whole run.
 
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// A generator whose numbers are the same on every machine and in every build.
+/// A random number generator that produces the same sequence on every machine and in every build.
 #[derive(Debug)]
 pub(crate) struct Chance(ChaCha8Rng);
 
@@ -12,17 +12,17 @@ impl Chance {
         Chance(ChaCha8Rng::seed_from_u64(seed))
     }
 
-    /// A number below `end`, which is not zero.
+    /// Returns a number in `0..end`. `end` must not be zero.
     pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.0.random_range(0..end)
     }
 
-    /// A number from `least` to `most`, both of them included.
+    /// Returns a number in `least..=most`.
     pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
         self.0.random_range(least..=most)
     }
 
-    /// True in so many cases of a hundred.
+    /// Returns true with a probability of `percent` percent.
     pub(crate) fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
@@ -31,16 +31,16 @@ impl Chance {
         self.below(cases) == 0
     }
 
-    /// A place in something of this length, which is not zero.
+    /// Returns an index in `0..length`. `length` must not be zero.
     pub(crate) fn index(&mut self, length: usize) -> usize {
-        usize::try_from(self.below(length as u64)).expect("below a length")
+        usize::try_from(self.below(length as u64)).expect("less than a usize length")
     }
 
     pub(crate) fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.index(from.len())]
     }
 
-    /// A place in `weights`, each as likely as its weight.
+    /// Returns an index into `weights`, with a probability proportional to its weight.
     pub(crate) fn weighted(&mut self, weights: &[u64]) -> usize {
         let mut left = self.below(weights.iter().sum());
         for (place, weight) in weights.iter().enumerate() {
@@ -49,6 +49,6 @@ impl Chance {
             }
             left -= weight;
         }
-        unreachable!("the number is below the sum")
+        unreachable!("the random number is less than the sum of the weights")
     }
 }

@@ -1,56 +1,56 @@
-//! What is deliberately wrong, to see that the invariants would find it.
+//! Deliberate bugs that verify that the invariants can fail.
 
-/// A fault of the code around the sans-IO cores.
+/// A deliberate bug in the simulated code that drives the sans-IO cores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
-    /// A replica hands a grant to its broker before the events that it presupposes.
+    /// A replica sends a lease grant to its broker before the events that the grant depends on.
     GrantOvertakesEvents,
-    /// A broker acknowledges when the view has the event, and sweeps after that.
+    /// A broker acknowledges an event once it is in the view, before it sweeps the connections.
     AckBeforeSweep,
-    /// A broker takes the verdict first and enters the connection into the registry after that.
+    /// A broker authorizes a connection before it adds the connection to the registry.
     DecideBeforeRegister,
-    /// A broker looks at the age of its view before it enters the connection, and not again.
+    /// A broker checks its lease before it registers a connection, but not afterwards.
     AgeBeforeRegister,
-    /// A new leader takes every node for one without a lease.
+    /// A new leader assumes that no node holds a lease.
     NothingPresumed,
-    /// The leader grants without asking a quorum.
+    /// The leader grants leases without confirming its leadership with a quorum.
     GrantWithoutProof,
-    /// A broker's lease and grace are looked at by a timer, and not where packets pass.
+    /// A broker checks its lease and grace period only on a timer, not for each packet.
     FreshnessByTimer,
-    /// A broker counts its lease from the grant's arrival.
+    /// A broker measures its lease from the arrival of the grant instead of from the request.
     LeaseFromArrival,
-    /// A broker numbers its renewals anew on each stream.
+    /// A broker restarts its renewal sequence numbers on each stream.
     NumbersRepeat,
-    /// A broker that knows no settings yet asks for the second lease as late as the defaults say.
+    /// A broker that has not received the settings yet schedules its second renewal by the default lease
+    /// duration, which is too late.
     RenewsByOldView,
-    /// Apply leaves out a row on one replica.
+    /// One replica skips a write when it applies an entry.
     SkippedWrite,
-    /// A call whose outcome is unknown is reported as done.
+    /// A proposal whose outcome is unknown is reported as successful.
     UnknownIsDone,
-    /// The leader commits what is on its own disk.
+    /// The leader commits entries as soon as they are on its own disk.
     CommitAlone,
-    /// A follower confirms entries before they are on its disk.
+    /// A follower acknowledges entries before they are on its disk.
     ConfirmBeforeFlush,
-    /// A watcher that is behind the ring goes on where the ring begins.
+    /// A watcher that has fallen behind the ring buffer skips ahead to the oldest buffered event.
     CompactionPassedOver,
-    /// A new stream begins one revision later than its broker asked for.
+    /// A new stream starts one revision later than the broker requested.
     ResumeSkips,
-    /// The fence says `confirmed` of whoever it waits for no more.
+    /// A fence reports every node that it no longer waits for as `confirmed`.
     FencedIsConfirmed,
-    /// The fence leaves out who never acknowledged anything.
+    /// A fence omits the nodes that have not acknowledged its revision.
     SilentNodesLeftOut,
-    /// A fence looks again when a broker says something, and never because time passes.
+    /// A fence is re-evaluated only when a broker sends a message, never on a timer.
     FenceSleeps,
-    /// Audit entries that a replica itself caused are dropped, everywhere.
+    /// Every replica drops the audit entry of every 16th revision.
     AuditGap,
-    /// A broker whose stream ended opens no other.
+    /// A broker does not reconnect after its watch stream ends.
     StreamGivenUp,
     /// A broker that joins reports every other node with its name as exited.
     TrustsNames,
 }
 
 impl Fault {
-    /// All of them.
     pub(crate) const ALL: [Fault; 22] = [
         Fault::GrantOvertakesEvents,
         Fault::AckBeforeSweep,

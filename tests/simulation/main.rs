@@ -1,26 +1,29 @@
-//! A seeded simulation of the sans-IO cores over an ordered log, with a simulated network and simulated clocks.
+//! A seeded simulation of the sans-IO cores, with a simulated replicated log, network and clocks.
 //!
-//! `revoq_credentials` (`apply`, the `View`, the verdicts) and `revoq_lease` (`Leases`, `Freshness`) are the real ones.
-//! What drives them in the product is imitated by plain state, each file naming the code that it stands for: [`raft`] the
-//! ordered log, [`replica`] a replica of the control plane, [`broker`] a broker node, [`clients`] administrators and
-//! devices. [`world`] puts them together and into trouble: partitions in both and in one direction, messages that are
-//! late, lost, doubled, streams that break, crashes, power cuts, processes and machines that are stopped, clocks that run
-//! apart as far as the margin of leases allows, replicas that are replaced, settings that change. [`oracle`] sees
-//! everything and tells nobody; [`invariants`] hold what must be true against all that happens, one promise a file. In
-//! the end all trouble ends, and everything must recover.
+//! It runs the real `revoq_credentials` (`apply`, `View` and its verdicts) and `revoq_lease` (`LeaseTracker`,
+//! `LeaseFreshness`). Plain state machines replace the code that drives them in production, and each file
+//! names the code that it models: [`raft`] is the replicated log, [`replica`] a control-plane replica,
+//! [`broker`] a broker node, and [`clients`] the administrators and devices.
 //!
-//! [`messages`] is a world of its own, for `revoq_message_log`.
+//! [`world`] assembles the cluster and disrupts it with one-way and two-way partitions, delayed, lost and
+//! duplicated messages, broken streams, crashes, power failures, paused processes, frozen machines, clock
+//! drift up to the lease margin, replica replacement and setting changes. [`oracle`] records everything that
+//! happens, hidden from the simulated processes. [`invariants`] checks that record, with one invariant per
+//! file. At the end of a run the disruptions stop and the cluster must recover.
 //!
-//! A seed is a run: the same seed takes the same steps, on every machine. A seed that breaks a promise is printed with
-//! the last lines of its trace, and can be run alone:
+//! [`messages`] is a separate simulation, for `revoq_message_log`.
+//!
+//! A seed takes the same steps on every machine. If a seed violates an invariant, it is printed with the end
+//! of its trace and can be rerun alone:
 //!
 //! ```text
 //! REVOQ_SEED=1234 cargo nextest run -p revoq-simulation one_seed --no-capture
 //! ```
 //!
-//! `REVOQ_LONG` makes a hundred thousand seeds of two thousand. What is not simulated: TLS, the encoding of messages
-//! between processes, `RocksDB`, and whatever happens between the look at a gate and the packet that passes it, which
-//! is one step here.
+//! Set `REVOQ_LONG` to run 100,000 seeds instead of 2,000.
+//!
+//! The simulation does not cover TLS, the encoding of messages between processes or `RocksDB`. Checking a
+//! gate and passing a packet are one atomic step here, so races between the two are not covered either.
 
 mod broker;
 mod chance;

@@ -1,4 +1,4 @@
-//! What travels between processes, and what a process tells itself to do later.
+//! Network packets and timer events.
 
 use std::rc::Rc;
 
@@ -8,10 +8,10 @@ use revoq_lease::{Acknowledgement, IncarnationId, NodeStanding, Renewal};
 use crate::raft::RaftMessage;
 use crate::replica::Answered;
 
-/// Where a process is reached.
+/// The network address of a simulated process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Address {
-    /// What is no process: devices, the nemesis.
+    /// The simulation itself, which runs the devices and the disruptions.
     World,
     Replica(u8),
     Broker(u8),
@@ -19,11 +19,11 @@ pub(crate) enum Address {
     Operator(u8),
 }
 
-/// Something on the network.
+/// A packet on the simulated network.
 #[derive(Clone, Debug)]
 pub(crate) enum Packet {
     Raft(Box<RaftMessage>),
-    /// A unary call, and what comes back.
+    /// A unary RPC request.
     Call {
         call: u64,
         request: Request,
@@ -32,11 +32,11 @@ pub(crate) enum Packet {
         call: u64,
         response: Response,
     },
-    /// Nobody listens there: the call had no effect.
+    /// The target is not listening, so the call had no effect.
     Unsent {
         call: u64,
     },
-    /// A stream is opened, is used, and has ended.
+    /// Opens a stream.
     Open {
         stream: u64,
         hello: Hello,
@@ -51,7 +51,7 @@ pub(crate) enum Packet {
     Closed {
         stream: u64,
     },
-    /// The other side took a message: there is room for another.
+    /// Flow control: the receiver consumed a message, so the sender may send another.
     Room {
         stream: u64,
     },
@@ -59,17 +59,17 @@ pub(crate) enum Packet {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
-    /// Of an administrator or a broker, to any replica.
+    /// Sent by an administrator or a broker to any replica.
     Propose {
         actor: Rc<str>,
         operation: Rc<Operation>,
     },
-    /// Of a replica, to the leader.
+    /// Sent by a replica to the leader.
     Forward {
         command: Rc<[u8]>,
     },
     ReadIndex,
-    /// Of an administrator, to any replica; of a replica, to the leader.
+    /// Sent by an administrator to any replica, which forwards it to the leader as `PeerFence`.
     Fence {
         revision: u64,
     },
@@ -87,11 +87,11 @@ pub(crate) enum Response {
         index: u64,
         answer: Box<Answered>,
     },
-    /// It did not happen and will not: no leader was found.
+    /// No leader was found. The request had no effect and never will.
     NotDone,
-    /// It may have happened, or may yet.
+    /// The request may have taken effect, or may still do so.
     Unknown,
-    /// The replica that was asked does not lead, or cannot prove it.
+    /// The replica is not the leader, or cannot prove that it is.
     NotLeading,
     Index(u64),
     /// The fence is complete.
@@ -99,7 +99,7 @@ pub(crate) enum Response {
     Found(Found),
 }
 
-/// The control plane's word on a certificate.
+/// The control plane's response to a certificate lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Registered(Principal),
@@ -109,13 +109,13 @@ pub(crate) enum Found {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Hello {
-    /// A broker watches from `revision` on.
+    /// A broker watches for events after `revision`.
     Watch { node: u64, incarnation: IncarnationId, revision: u64 },
-    /// A replica passes on what its brokers say.
+    /// A replica relays its brokers' messages to the leader.
     Liaise,
 }
 
-/// A message of a stream.
+/// A message on a stream.
 #[derive(Clone, Debug)]
 pub(crate) enum Said {
     Broker(BrokerSays),
@@ -124,7 +124,7 @@ pub(crate) enum Said {
     Grant(Grant),
 }
 
-/// `BrokerMessage` of the protocol.
+/// Models the protocol's `BrokerMessage`.
 #[derive(Clone, Debug)]
 pub(crate) enum BrokerSays {
     Renew(Renew),
@@ -140,7 +140,7 @@ pub(crate) struct Renew {
     pub(crate) sessions: u64,
 }
 
-/// `ControlMessage` of the protocol.
+/// Models the protocol's `ControlMessage`.
 #[derive(Clone, Debug)]
 pub(crate) enum ControlSays {
     Events(Vec<Rc<Event>>),
@@ -149,14 +149,14 @@ pub(crate) enum ControlSays {
     Grant { sequence: u64, lease_ms: u64 },
 }
 
-/// `PeerMessage` of the protocol: what a broker said, on its way to the leader.
+/// Models the protocol's `PeerMessage`: a broker's message that a replica relays to the leader.
 #[derive(Clone, Debug)]
 pub(crate) enum PeerSays {
     Renewal { renewal: Renewal, revision: u64, sessions: u64 },
     Acknowledgement(Acknowledgement),
 }
 
-/// The leader's answer to a renewal, on its way to the replica that serves the broker.
+/// The leader's response to a renewal, addressed to the replica that serves the broker.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {
     pub(crate) node: u64,
@@ -166,10 +166,10 @@ pub(crate) struct Grant {
     pub(crate) lease_ms: u64,
 }
 
-/// What a process does later.
+/// An action that a process has scheduled for later.
 #[derive(Clone, Debug)]
 pub(crate) enum Timer {
-    // A replica.
+    // Replica timers.
     Raft,
     Flushed { upto: u64, generation: u64 },
     Apply,
@@ -183,7 +183,7 @@ pub(crate) enum Timer {
     Progress { stream: u64 },
     Usage,
     Duties,
-    // A broker.
+    // Broker timers.
     Watch,
     Work,
     Renew { stream: u64 },
@@ -193,9 +193,9 @@ pub(crate) enum Timer {
     Publish { number: u64 },
     Deliver { number: u64 },
     Left { attempt: u64 },
-    // An administrator.
+    // Administrator timers.
     Think,
-    // The world.
+    // Timers of the simulation itself.
     Device(usize),
     Told { device: usize, attempt: u64, told: Told },
     Nemesis,
@@ -204,7 +204,7 @@ pub(crate) enum Timer {
     Survey,
 }
 
-/// What a device hears of its broker.
+/// A connection event that a broker reports to a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Told {
     Accepted { number: u64 },

@@ -1,38 +1,38 @@
-//! What the world of a seed is like. Each seed has some kinds of trouble and not others, so that each kind is met
-//! alone and together with others.
+//! The random parameters of a run. Each seed enables a subset of the disruptions, so that each kind is tested
+//! both alone and in combination.
 
 use crate::chance::Chance;
 use crate::clock::{MILLISECOND, RATE_MAX, SECOND, Time};
 
-/// A kind of trouble.
+/// A kind of failure that the simulation inflicts on the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Havoc {
-    /// Processes fall into two parts that do not reach each other.
+    /// The processes are split into two groups that cannot reach each other.
     Partition,
-    /// One process is heard by nobody, or hears nobody.
+    /// One process either cannot send or cannot receive.
     OneWay,
-    /// The leader is cut off from everybody, or from the other replicas.
+    /// The leader is isolated from all processes, or only from the other replicas.
     LeaderCutOff,
-    /// A broker is cut off from every replica.
+    /// A broker is isolated from every replica.
     BrokerCutOff,
-    /// Two replicas do not reach each other.
+    /// Two replicas cannot reach each other.
     LinkDown,
-    /// A process ends and starts again later.
+    /// A replica crashes and restarts later.
     CrashReplica,
     CrashBroker,
-    /// Every replica loses its power at once.
+    /// All replicas lose power at once.
     PowerCut,
-    /// A broker ends in order.
+    /// A broker shuts down gracefully.
     StopBroker,
-    /// SIGSTOP.
+    /// A process is paused, as by SIGSTOP.
     Pause,
-    /// A machine is stopped, its clock with it.
+    /// A machine is frozen, including its clocks.
     Freeze,
-    /// A wall clock is set.
+    /// A broker's wall clock is stepped.
     WallStep,
     StreamBreak,
     SlowLinks,
-    /// A replica loses its disk, and another takes its place.
+    /// A replica loses its disk and is replaced.
     Replace,
 }
 
@@ -54,44 +54,45 @@ const HAVOC: [(Havoc, u64); 15] = [
     (Havoc::Replace, 25),
 ];
 
-/// The world of a seed.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) replicas: u8,
     pub(crate) brokers: u8,
     pub(crate) operators: u8,
     pub(crate) devices: usize,
-    /// For how long there is trouble.
+    /// The length of the phase with disruptions.
     pub(crate) trouble: Time,
-    /// A message takes from the first to the second.
+    /// The minimum and maximum network delay.
     pub(crate) delay: (Time, Time),
     pub(crate) lost_permille: u64,
     pub(crate) doubled_permille: u64,
-    /// A write reaches the disk within these.
+    /// The minimum and maximum time for a write to reach the disk.
     pub(crate) flush: (Time, Time),
-    /// A thread that is about to take a step is preempted, so often.
+    /// The probability that a thread is preempted before a step, in thousandths.
     pub(crate) preempted_permille: u64,
-    /// The settings at the beginning.
+    /// The initial settings.
     pub(crate) lease: &'static str,
     pub(crate) grace: &'static str,
-    /// Events in a replica's ring, and revisions whose change rows it keeps.
+    /// The capacity of a replica's event ring buffer, and the number of revisions whose change rows it
+    /// retains.
     pub(crate) ring: usize,
     pub(crate) changes_kept: u64,
-    /// Entries between two compactions, and those that are kept beyond.
+    /// The number of entries between compactions, and the number that a compaction retains.
     pub(crate) compaction: u64,
     pub(crate) log_kept: u64,
-    /// Between two troubles.
+    /// The minimum and maximum interval between disruptions.
     pub(crate) calm: (Time, Time),
     pub(crate) havoc: Vec<Havoc>,
-    /// Between two operations of an administrator.
+    /// The minimum and maximum interval between an administrator's operations.
     pub(crate) think: (Time, Time),
-    /// Administrators change the lease and the grace.
+    /// Whether administrators change the lease duration and the grace period.
     pub(crate) terms_change: bool,
-    /// They may set the grace to `never`.
+    /// Whether the grace period may be `never`.
     pub(crate) may_never: bool,
 }
 
-/// Settings that differ enough from each other to be told apart within a run.
+/// Setting values that are far enough apart to be distinguishable within a run.
 pub(crate) const LEASES: [&str; 4] = ["300ms", "600ms", "1s", "2s"];
 pub(crate) const GRACES: [&str; 5] = ["0s", "300ms", "1s", "2s", "4s"];
 
@@ -103,7 +104,7 @@ impl Plan {
         if chance.percent(30) {
             havoc.truncate(2);
         }
-        // A machine that is stopped and has its wall clock set back within one lease cannot see that it was stopped.
+        // A machine cannot detect a freeze if its wall clock is also set back within the same lease.
         if havoc.contains(&Havoc::Freeze) {
             havoc.retain(|havoc| *havoc != Havoc::WallStep);
         }
@@ -112,8 +113,8 @@ impl Plan {
         let (calm, think) = (chance.between(150, 1_500), chance.between(80, 500));
         Plan {
             replicas: if chance.percent(15) { 5 } else { 3 },
-            brokers: u8::try_from(chance.between(2, 4)).expect("small"),
-            operators: u8::try_from(chance.between(2, 3)).expect("small"),
+            brokers: u8::try_from(chance.between(2, 4)).expect("the value is small"),
+            operators: u8::try_from(chance.between(2, 3)).expect("the value is small"),
             devices: 4 + chance.index(4),
             trouble: chance.between(6, 18) * SECOND,
             delay: if slow {
@@ -143,11 +144,11 @@ impl Plan {
         }
     }
 
-    /// Somewhere on the scale that two clocks may differ by.
+    /// Returns a random clock drift within the permitted range.
     pub(crate) fn rate(chance: &mut Chance) -> i64 {
         let limit = u64::try_from(RATE_MAX).expect("positive");
-        let rate = i64::try_from(chance.between(0, 2 * limit)).expect("small") - RATE_MAX;
-        // The ends of the scale are where the margin is used up.
+        let rate = i64::try_from(chance.between(0, 2 * limit)).expect("the value is small") - RATE_MAX;
+        // Favor the extremes, which use up the whole lease margin.
         chance.pick(&[rate, rate, RATE_MAX, -RATE_MAX])
     }
 }

@@ -1,4 +1,4 @@
-//! Many seeds, one after the other.
+//! Runs the simulation over many seeds.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -7,11 +7,11 @@ use std::time::Instant;
 use crate::totals::Totals;
 use crate::world::{Report, run};
 
-/// Seeds of each half.
+/// The number of seeds in each of the two halves.
 const SEEDS: u64 = 1_000;
 const SEEDS_LONG: u64 = 50_000;
 
-/// Lines of a trace that are printed.
+/// The number of trace lines to print.
 const LINES: usize = 60;
 
 fn half(of: u64) -> Range<u64> {
@@ -19,7 +19,7 @@ fn half(of: u64) -> Range<u64> {
     of * seeds..(of + 1) * seeds
 }
 
-/// Runs seeds until one breaks a promise, and says what all came to.
+/// Runs the seeds and returns their totals. Panics at the first invariant violation.
 fn sweep(seeds: Range<u64>) -> Totals {
     let (begun, mut totals) = (Instant::now(), Totals::default());
     let count = seeds.end - seeds.start;
@@ -33,46 +33,46 @@ fn sweep(seeds: Range<u64>) -> Totals {
     let took = begun.elapsed().as_secs_f64();
     println!(
         "{count} seeds in {took:.1} s, {:.0} seeds/s: {totals}",
-        f64::from(u32::try_from(count).expect("few")) / took
+        f64::from(u32::try_from(count).expect("the value is small")) / took
     );
     totals
 }
 
-/// Runs a seed again, and says how it went wrong.
+/// Reruns a failed seed with tracing, prints the trace and panics with the violation.
 fn fail(seed: u64) -> ! {
     let Report { totals, broken, lines, .. } = run(seed, None, true);
     print(&lines);
-    let broken = broken.expect("the same seed takes the same steps");
+    let broken = broken.expect("the rerun fails like the first run");
     panic!(
-        "seed {seed}, step {}: {broken}\nrun it alone with REVOQ_SEED={seed} and the test one_seed",
+        "seed {seed}, step {}: {broken}\nto reproduce it, run the test one_seed with REVOQ_SEED={seed}",
         totals.steps
     );
 }
 
-/// The end of a trace; all of it that was kept, for who asked for one seed.
+/// Prints the end of a trace, or all retained lines if `REVOQ_SEED` is set.
 fn print(lines: &[String]) {
     let all = std::env::var_os("REVOQ_SEED").is_some();
     let skip = if all { 0 } else { lines.len().saturating_sub(LINES) };
     lines.iter().skip(skip).for_each(|line| println!("{line}"));
 }
 
-/// Every kind of thing has happened.
+/// Asserts that every counted kind of event happened at least once.
 fn is_rich(totals: Totals) {
     let text = totals.to_string();
-    assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "something never happened: {text}");
+    assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "an event count is zero: {text}");
 }
 
 #[test]
-fn the_first_half_of_the_seeds_breaks_no_promise() {
+fn the_first_half_of_the_seeds_violates_no_invariant() {
     is_rich(sweep(half(0)));
 }
 
 #[test]
-fn the_second_half_of_the_seeds_breaks_no_promise() {
+fn the_second_half_of_the_seeds_violates_no_invariant() {
     is_rich(sweep(half(1)));
 }
 
-/// The one of `REVOQ_SEED`, with the end of its trace.
+/// Runs the seed in `REVOQ_SEED` (1 by default) and prints its trace.
 #[test]
 fn one_seed() {
     let seed = std::env::var("REVOQ_SEED").ok().map(|seed| seed.parse().expect("REVOQ_SEED is a number"));
@@ -94,7 +94,7 @@ fn the_same_seed_takes_the_same_steps() {
 }
 
 #[test]
-fn another_seed_takes_other_steps() {
+fn different_seeds_take_different_steps() {
     let hashes: BTreeSet<u64> = (0..20).map(|seed| run(seed, None, false).hash).collect();
     assert_eq!(hashes.len(), 20);
 }

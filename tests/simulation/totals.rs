@@ -1,11 +1,11 @@
-//! What runs came to, in numbers.
+//! Event counters for simulation runs.
 
 use std::fmt;
 use std::ops::AddAssign;
 
 macro_rules! totals {
     ($($name:ident: $text:literal,)*) => {
-        /// Sums over one run or many.
+        /// Event counts, summed over one or more runs.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub(crate) struct Totals {
             $(pub(crate) $name: u64,)*
@@ -32,7 +32,7 @@ totals! {
     operations: "operations",
     acknowledged: "acknowledged",
     refused: "refused",
-    not_done: "surely not done",
+    not_done: "not applied",
     unknown: "unknown",
     committed: "entries",
     fences: "fences completed",

@@ -1,14 +1,14 @@
-//! What happened, as a hash; and, where somebody wants to read it, as lines.
+//! The trace of a run: always a hash, and readable lines in verbose mode.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
 
 use crate::clock::{SECOND, Time};
 
-/// Lines that are kept.
+/// The maximum number of lines to retain.
 const LINES_MAX: usize = 4_000;
 
-/// A line is cut after so many characters.
+/// Longer lines are truncated to this many bytes.
 const LINE_LENGTH_MAX: usize = 320;
 
 /// Two runs with the same hash took the same steps.
@@ -16,7 +16,7 @@ const LINE_LENGTH_MAX: usize = 320;
 pub(crate) struct Trace {
     hash: u64,
     steps: u64,
-    /// `None`: nobody reads them.
+    /// `None` unless the trace is verbose.
     lines: Option<VecDeque<String>>,
 }
 
@@ -29,7 +29,7 @@ impl Trace {
         self.hash
     }
 
-    /// Events of the queue so far.
+    /// Returns the number of events processed so far.
     pub(crate) fn steps(&self) -> u64 {
         self.steps
     }
@@ -38,13 +38,13 @@ impl Trace {
         self.steps += 1;
     }
 
-    /// Takes a number into the hash.
+    /// Mixes a number into the hash.
     pub(crate) fn mix(&mut self, number: u64) {
         let mixed = (self.hash ^ number).wrapping_mul(0xff51_afd7_ed55_8ccd);
         self.hash = mixed ^ (mixed >> 32);
     }
 
-    /// Keeps a line, if there is somebody to read it.
+    /// Records a line if the trace is verbose.
     pub(crate) fn line(&mut self, now: Time, what: &dyn Debug) {
         let Some(lines) = &mut self.lines else { return };
         if lines.len() == LINES_MAX {
@@ -55,7 +55,7 @@ impl Trace {
         lines.push_back(line);
     }
 
-    /// The last lines.
+    /// Returns the retained lines, oldest first.
     pub(crate) fn lines(&self) -> impl Iterator<Item = &str> {
         self.lines.iter().flatten().map(String::as_str)
     }

@@ -1,5 +1,6 @@
-//! From the handshake to the verdict, step by step: who it is, then register, then decide, then claim the client id.
-//! Stands for `connection/admission.rs`, `transport/handshake.rs` and `tls/verifier.rs` of broker-node/broker.
+//! The admission of a client, in separate steps: handshake, identify, register, authorize and claim the
+//! client ID. Models `connection/admission.rs`, `transport/handshake.rs` and `transport/tls/verifier.rs` of
+//! broker-node/broker.
 
 use revoq_credentials::{Credential, Fingerprint, Millis, Principal, TenantName, Verdict};
 use revoq_lease::Now;
@@ -12,54 +13,53 @@ use crate::fault::Fault;
 use crate::oracle::Fact;
 use crate::packet::{Address, Found, Packet, Request, Timer, Told};
 
-/// A look-up is given up after this.
 const LOOKUP_TIMEOUT: Time = 5 * SECOND;
 
-/// What the transport proved about a client.
+/// The client identity that the transport established.
 #[derive(Clone, Debug)]
 pub(crate) enum Evidence {
     Anonymous,
-    /// An authority of ours vouches for it.
+    /// A certificate that a known authority issued.
     Vouched(Principal),
-    /// Nobody vouches for it: it may be registered as it is.
+    /// A certificate without a known authority. It may be registered individually.
     Leaf {
         fingerprint: Fingerprint,
         not_after: Millis,
     },
 }
 
-/// A client that wants to be let in.
+/// A client that is trying to connect.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrival {
     pub(crate) device: usize,
     pub(crate) attempt: u64,
     pub(crate) evidence: Evidence,
-    /// The handshake was resumed: it asked nobody.
+    /// The TLS session was resumed, so the certificate verifier did not run.
     pub(crate) resumed: bool,
 }
 
-/// A client on its way in.
+/// A client whose admission is in progress.
 #[derive(Debug)]
 pub(super) struct Attempt {
     arrival: Arrival,
     stage: Stage,
-    /// The clock as it was read before the registration.
+    /// The clock reading from before the registration.
     now: Option<Now>,
-    /// Replicas that were asked about it.
+    /// The number of replicas that refused the connection for the lookup.
     asked: u8,
-    /// The state of the look-ups when it was asked.
+    /// The lookup cache's invalidation count when the lookup was sent.
     voids: u64,
 }
 
-/// What is to be done next.
+/// The next step of an admission.
 #[derive(Clone, Debug)]
 enum Stage {
     Handshake,
     Identify,
-    /// A look-up is under way.
+    /// A lookup is in flight.
     LookUp,
     Register(Principal),
-    /// Only where something is deliberately wrong.
+    /// Only used by the `DecideBeforeRegister` fault.
     Enter(Principal),
     Decide(u64),
     Claim(u64),
@@ -73,12 +73,12 @@ impl Broker {
         engine.after(0, self.address(), Timer::Attempt { attempt });
     }
 
-    /// The client has given up.
+    /// Discards an attempt that the client has abandoned.
     pub(super) fn abandon(&mut self, attempt: u64) {
         self.attempts.remove(&attempt);
     }
 
-    /// The next step of a client on its way in.
+    /// Performs the next step of an admission.
     pub(super) fn advance(&mut self, engine: &mut Engine, attempt: u64) {
         let Some(waiting) = self.attempts.get(&attempt) else { return };
         let now = self.now(engine);
@@ -112,7 +112,7 @@ impl Broker {
         self.tell(engine, waiting.arrival.device, attempt, Told::Refused);
     }
 
-    /// What the verifier refuses inside the handshake; a resumed one does not ask it.
+    /// Applies the certificate verifier's checks, which a resumed handshake skips.
     fn handshake(&self, arrival: &Arrival, now: Now) -> Option<Stage> {
         let refused = match &arrival.evidence {
             Evidence::Vouched(principal) => judge(&self.view, principal, now.millis()).is_some(),
@@ -158,7 +158,7 @@ impl Broker {
         engine.after(LOOKUP_TIMEOUT, self.address(), Timer::GiveUp { call });
     }
 
-    /// Nobody listens at that replica: the next one, each once.
+    /// Retries a lookup at the next replica after a refused connection. Each replica is tried once.
     pub(super) fn asked_in_vain(&mut self, engine: &mut Engine, call: u64) {
         let Some(attempt) = self.lookups.calls.remove(&call) else { return };
         let Some(waiting) = self.attempts.get_mut(&attempt) else { return };
@@ -171,7 +171,7 @@ impl Broker {
         self.ask(engine, attempt, fingerprint);
     }
 
-    /// A look-up was answered; `None`: it was not.
+    /// Handles the response to a lookup. `None` means that the lookup failed.
     pub(super) fn found(&mut self, engine: &mut Engine, call: u64, found: Option<Found>) {
         let Some(attempt) = self.lookups.calls.remove(&call) else { return };
         let now = self.now(engine).boot;
@@ -204,7 +204,7 @@ impl Broker {
         Some(Stage::Decide(self.registry.register(device, attempt, principal)))
     }
 
-    /// The verdict was taken before: what happened since is missed.
+    /// Registers a connection that was already authorized, and so misses any change in between.
     fn enter(&mut self, engine: &mut Engine, attempt: u64, principal: &Principal) -> Option<Stage> {
         let now = self.now(engine);
         if !self.serves_new(now) {
@@ -217,7 +217,7 @@ impl Broker {
         Some(Stage::Claim(number))
     }
 
-    /// Only now: an event that this view does not have yet will find the connection in the registry.
+    /// Authorizes a connection. It is already registered, so the sweep of any later event will find it.
     fn decide(&mut self, engine: &mut Engine, attempt: u64, number: u64) -> Option<Stage> {
         let before = self.attempts[&attempt].now?;
         let now = if engine.has(Fault::AgeBeforeRegister) { before } else { self.now(engine) };

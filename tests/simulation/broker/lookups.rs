@@ -1,4 +1,5 @@
-//! Certificates that no authority vouches for: asked on first use, and cached. Stands for `access/lookup/mod.rs`.
+//! The cache for certificates without an authority, which are looked up on first use. Models
+//! `access/lookup/mod.rs` of broker-node/broker.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +7,19 @@ use revoq_credentials::Fingerprint;
 
 use crate::packet::Found;
 
-/// How long an answer is kept, milliseconds of the boot clock.
+/// How long a result is cached, in milliseconds of the boot clock.
 const KEPT_MS: u64 = 300_000;
-/// The same for "not registered".
+/// How long a "not registered" result is cached.
 const KEPT_UNKNOWN_MS: u64 = 5_000;
 
-/// Cached look-ups, until when each is kept.
+/// Cached lookup results, each with its expiry time.
 #[derive(Debug, Default)]
 pub(super) struct LookUps {
     answers: BTreeMap<Fingerprint, (Found, u64)>,
-    /// Counted up when an event voids what is known of a certificate.
+    /// Incremented when an event invalidates the cached result for a certificate.
     voids: BTreeMap<Fingerprint, u64>,
     all_voids: u64,
-    /// Calls under way, and the attempts that wait for them.
+    /// The calls in flight, each with the ID of the connection attempt that made it.
     pub(super) calls: BTreeMap<u64, u64>,
 }
 
@@ -27,7 +28,8 @@ impl LookUps {
         self.answers.get(fingerprint).filter(|(_, until)| now < *until).map(|(found, _)| found.clone())
     }
 
-    /// Moves whenever an answer that was asked for before is not to be kept.
+    /// Returns a certificate's invalidation count. A result must not be cached if the count changed during
+    /// the lookup.
     pub(super) fn voids(&self, fingerprint: &Fingerprint) -> u64 {
         self.voids.get(fingerprint).copied().unwrap_or(0) + self.all_voids
     }

@@ -1,9 +1,8 @@
-//! A broker node: the view, the registry, the lease, and the stream that feeds them.
+//! A simulated broker node: its view, connection registry, lease and watch stream.
 //!
-//! `View` of `revoq_credentials` and `Freshness` of `revoq_lease` are the real ones; what drives them here does in the
-//! same order what broker-node/broker does. Threads are imitated by steps: the watch thread takes its own one after
-//! the other, each connection takes its own, and between any two steps of one all others may take theirs. Within a
-//! step nothing else happens.
+//! It uses the real `View` and `LeaseFreshness`, and drives them in the same order as broker-node/broker.
+//! Threads are modelled as sequences of atomic steps. The watch thread and each connection run their own
+//! steps in order, and any other thread may run between two of them.
 
 mod admission;
 mod lookups;
@@ -27,14 +26,14 @@ use crate::clock::{Clock, MILLISECOND, SECOND, Time};
 use crate::engine::{Engine, What};
 use crate::packet::{Address, Packet, Response, Said, Timer, Told};
 
-/// Streams are opened again after a pause between these.
+/// The bounds of the backoff before the watch stream is reopened.
 const PAUSE_MIN: Time = 20 * MILLISECOND;
 const PAUSE_MAX: Time = SECOND;
 
-/// How often the lease is looked at for sessions that send nothing.
+/// How often the lease is checked on behalf of idle sessions.
 const LEASE_INTERVAL: Time = 50 * MILLISECOND;
 
-/// One broker node, from the start of its process to the next one.
+/// One process of a broker node. A restart creates a new value.
 #[derive(Debug)]
 pub(crate) struct Broker {
     pub(crate) seat: u8,
@@ -46,14 +45,15 @@ pub(crate) struct Broker {
     pub(crate) registry: Registry,
     lookups: LookUps,
     attempts: BTreeMap<u64, Attempt>,
-    /// Certificates that authenticated and were not reported yet, and those that were.
+    /// Certificates that clients authenticated with. `used` holds those that have not been reported yet, and
+    /// `reported` prevents duplicates.
     used: BTreeSet<Fingerprint>,
     reported: BTreeSet<Fingerprint>,
     stream: Option<Stream>,
-    /// The number of the last renewal of this process, on whatever stream.
+    /// The sequence number of this process's last renewal, across all streams.
     sequence: u64,
     watch: WatchThread,
-    /// The replica that is asked first.
+    /// The replica to try first.
     preferred: u8,
     pause: Time,
     draining: bool,
@@ -62,7 +62,7 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
-    /// A process that knows nothing yet.
+    /// Creates a process with an empty view and no lease.
     pub(crate) fn new(seat: u8, node: u64, clock: Clock, engine: &mut Engine) -> Broker {
         let mut incarnation = [0; 16];
         incarnation[..8].copy_from_slice(&engine.name().to_be_bytes());
@@ -104,19 +104,20 @@ impl Broker {
         self.clock.read(engine.now)
     }
 
-    /// What the lease permits; where the machine is stopped, what it would if it went on now.
+    /// Returns the state of the lease. For a frozen machine, returns the state it would have if it resumed
+    /// now.
     pub(crate) fn permitted(&self, now: Time) -> Permitted {
         let mut clock = self.clock.clone();
         clock.thaw(now);
         self.freshness.permitted(clock.read(now))
     }
 
-    /// It neither ends nor knows that it was removed.
+    /// Returns whether the broker is neither draining nor aware of its removal.
     pub(crate) fn is_open(&self) -> bool {
         !self.draining && !self.removed
     }
 
-    /// May a client be let in now, as far as the age of the view is concerned? `Node::serves_new`.
+    /// Returns whether the lease state allows new clients. Models `Access::accepts_new_clients`.
     fn serves_new(&self, now: Now) -> bool {
         if self.draining || self.removed {
             return false;
@@ -128,7 +129,7 @@ impl Broker {
         }
     }
 
-    /// Is everything at an end? `Node::is_lapsed`.
+    /// Returns whether the broker must cut all sessions. Models `Access::is_lapsed`.
     fn is_lapsed(&self, now: Now) -> bool {
         self.freshness.permitted(now) == Permitted::Lapsed || self.removed
     }
@@ -152,7 +153,7 @@ impl Broker {
             }
             Packet::Answer { call, .. } => self.found(engine, call, None),
             Packet::Unsent { call } => self.asked_in_vain(engine, call),
-            other => unreachable!("{other:?} is not for a broker"),
+            other => unreachable!("unexpected packet for a broker: {other:?}"),
         }
     }
 
@@ -168,11 +169,11 @@ impl Broker {
             Timer::Publish { number } => self.publish(engine, number),
             Timer::Deliver { number } => self.deliver(engine, number),
             Timer::Left { attempt } => self.left(engine, attempt),
-            other => unreachable!("{other:?} is not a broker's"),
+            other => unreachable!("unexpected timer for a broker: {other:?}"),
         }
     }
 
-    /// Tells a device something, by a connection that is always there.
+    /// Notifies a device over a connection that never fails.
     fn tell(&self, engine: &mut Engine, device: usize, attempt: u64, told: Told) {
         let delay = engine.chance.between(50, 500);
         engine.after(delay, Address::World, Timer::Told { device, attempt, told });

@@ -1,5 +1,6 @@
-//! Every connection from CONNECT on, its gate, and what waits for it. Stands for `access/registry/mod.rs`,
-//! `access/gate.rs`, `messages/sessions/mod.rs`, `messages/router.rs` and the loop of `connection/run.rs`.
+//! The registry of connections after CONNECT, with their gates and queued messages. Models
+//! `access/registry/mod.rs`, `access/gate.rs`, `messages/sessions/mod.rs`, `messages/router.rs` and the loop
+//! in `connection/run.rs` of broker-node/broker.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +21,11 @@ pub(crate) enum Shut {
     Lapsed,
     TakenOver,
     Draining,
-    /// The client left.
+    /// The client disconnected.
     Left,
 }
 
-/// One connection from CONNECT on.
+/// A connection that has sent CONNECT.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) device: usize,
@@ -32,19 +33,19 @@ pub(crate) struct Session {
     pub(crate) principal: Principal,
     /// `None` while the gate is open.
     pub(crate) shut: Option<Shut>,
-    /// The verdict allowed it.
+    /// Whether the connection was authorized.
     pub(crate) admitted: bool,
-    /// Messages that wait for it.
+    /// The number of messages queued for the client.
     mailbox: u32,
 }
 
 impl Session {
-    /// Let in, and not cut.
+    /// Returns whether the session was accepted and has not been cut.
     pub(crate) fn is_live(&self) -> bool {
         self.admitted && self.shut.is_none()
     }
 
-    /// Shuts the gate; whether that ended a live session.
+    /// Shuts the gate, and returns whether that ended a live session.
     fn shut(&mut self, why: Shut) -> bool {
         let live = self.is_live();
         self.shut.get_or_insert(why);
@@ -52,7 +53,7 @@ impl Session {
     }
 }
 
-/// All connections by their number.
+/// All connections, by connection number.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     last: u64,
@@ -60,7 +61,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// Enters a connection. Only after this may its verdict be taken.
+    /// Registers a connection. It must not be authorized before this.
     pub(super) fn register(&mut self, device: usize, attempt: u64, principal: Principal) -> u64 {
         self.last += 1;
         let session = Session { device, attempt, principal, shut: None, admitted: false, mailbox: 0 };
@@ -91,7 +92,7 @@ impl Registry {
             .map(|(number, session)| (*number, session))
     }
 
-    /// Judges every connection that a change names; how many live sessions that ended.
+    /// Re-authorizes every connection that a change affects, and returns the number of live sessions cut.
     pub(super) fn sweep(&mut self, affected: &[Affected], view: &View, now: Millis) -> u64 {
         let mut ended = 0;
         for session in self.sessions.values_mut() {
@@ -104,12 +105,12 @@ impl Registry {
         ended
     }
 
-    /// Shuts every gate; how many live sessions that ended.
+    /// Shuts every gate, and returns the number of live sessions cut.
     pub(super) fn shut_all(&mut self, why: Shut) -> u64 {
         self.sessions.values_mut().map(|session| u64::from(session.shut(why))).sum()
     }
 
-    /// The connections whose gate is shut: their tasks have something to do.
+    /// Returns the connections whose gates are shut, and which therefore have to close.
     pub(super) fn shut_ones(&self) -> Vec<u64> {
         self.sessions
             .iter()
@@ -119,7 +120,7 @@ impl Registry {
     }
 }
 
-/// The verdict on one principal, as the reason to shut its gate.
+/// Returns the reason to shut a principal's gate, or `None` if the principal is allowed.
 pub(super) fn judge(view: &View, principal: &Principal, now: Millis) -> Option<Shut> {
     match view.verdict(principal, now) {
         Verdict::Allow => None,
@@ -129,7 +130,8 @@ pub(super) fn judge(view: &View, principal: &Principal, now: Millis) -> Option<S
 }
 
 impl Broker {
-    /// Is the gate shut? It is shut here when the packets' own clock says so. `Connection::shut_by`.
+    /// Returns why the gate is shut, if it is. Shuts it first if the lease and grace period have expired at
+    /// `now`. Models `Connection::shut_by`.
     fn shut_by(&mut self, engine: &mut Engine, number: u64, now: Now) -> Option<Shut> {
         let lapsed = self.is_lapsed(now) && !engine.has(Fault::FreshnessByTimer);
         let session = self.registry.get_mut(number)?;
@@ -139,7 +141,8 @@ impl Broker {
         session.shut
     }
 
-    /// A client's PUBLISH arrives: it passes to everybody in the tenant who listens here, or the connection ends.
+    /// Handles a client's PUBLISH. Queues it for the tenant's other sessions on this broker, or closes the
+    /// connection if its gate is shut.
     pub(super) fn publish(&mut self, engine: &mut Engine, number: u64) {
         let now = self.now(engine);
         if self.registry.get_mut(number).is_none() {
@@ -148,7 +151,7 @@ impl Broker {
         if self.shut_by(engine, number, now).is_some() {
             return self.end(engine, number);
         }
-        let session = self.registry.get_mut(number).expect("it was there");
+        let session = self.registry.get_mut(number).expect("checked above");
         let principal = session.principal.clone();
         engine.tell(Fact::Passed {
             broker: self.seat,
@@ -171,7 +174,7 @@ impl Broker {
         }
     }
 
-    /// A connection's task takes its mail to its client.
+    /// Sends a connection's queued messages to its client.
     pub(super) fn deliver(&mut self, engine: &mut Engine, number: u64) {
         let now = self.now(engine);
         if self.registry.get_mut(number).is_none() {
@@ -180,21 +183,21 @@ impl Broker {
         if self.shut_by(engine, number, now).is_some() {
             return self.end(engine, number);
         }
-        let session = self.registry.get_mut(number).expect("it was there");
+        let session = self.registry.get_mut(number).expect("checked above");
         for _ in 0..std::mem::take(&mut session.mailbox) {
             let (principal, direction) = (session.principal.clone(), Direction::Out);
             engine.tell(Fact::Passed { broker: self.seat, number, principal, direction });
         }
     }
 
-    /// The connections that were shut close.
+    /// Closes the connections whose gates are shut.
     pub(super) fn close_shut(&mut self, engine: &mut Engine) {
         for number in self.registry.shut_ones() {
             self.end(engine, number);
         }
     }
 
-    /// The connection is gone, and its client knows.
+    /// Removes a connection and notifies its client.
     fn end(&mut self, engine: &mut Engine, number: u64) {
         let Some(session) = self.registry.remove(number) else { return };
         if session.admitted && session.shut != Some(Shut::Left) {
@@ -202,7 +205,7 @@ impl Broker {
         }
     }
 
-    /// The client has gone.
+    /// Handles a client that has disconnected.
     pub(super) fn left(&mut self, engine: &mut Engine, attempt: u64) {
         self.abandon(attempt);
         if let Some(number) = self.registry.of_attempt(attempt) {
@@ -213,7 +216,7 @@ impl Broker {
         }
     }
 
-    /// Gives the client id to a connection: the one that had it is gated.
+    /// Assigns the client ID to a connection, and cuts the session that held it before.
     pub(super) fn claim(&mut self, engine: &mut Engine, number: u64) {
         let Some(device) = self.registry.get_mut(number).map(|session| session.device) else { return };
         let others = self.registry.sessions.iter_mut();

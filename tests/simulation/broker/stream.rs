@@ -1,4 +1,4 @@
-//! One watch stream after the other, and the lease that is asked for on it. Stands for `watch/stream.rs` and
+//! The broker's watch stream, including reconnection and lease renewal. Models `watch/stream.rs` and
 //! `watch/mod.rs` of broker-node/broker.
 
 use std::collections::VecDeque;
@@ -13,24 +13,25 @@ use crate::fault::Fault;
 use crate::oracle::Fact;
 use crate::packet::{Address, BrokerSays, Hello, Renew, Said, Timer};
 
-/// A replica that does not open the stream within this time is lost.
+/// The broker gives up on a replica that does not accept the stream within this time.
 const OPEN_TIMEOUT: Time = 5 * SECOND;
 
-/// Renewals in one lease.
+/// The number of renewals per lease duration.
 const RENEWALS: Time = 3;
 
 #[derive(Debug)]
 pub(super) struct Stream {
     name: u64,
-    /// Renewals that are not answered, with the moment before each was sent: by the broker's clocks, and true time.
+    /// Unanswered renewals, each with the time just before it was sent, by the broker's clocks and in true
+    /// time.
     renewals: VecDeque<(u64, Now, Time)>,
-    /// The parts of a snapshot that is not complete.
+    /// The parts of an incomplete snapshot.
     snapshot: Option<Vec<Change>>,
     heard: Time,
     /// When the last renewal was sent, and when the next is due.
     renewed: Time,
     renew_at: Time,
-    /// The replica answered: only then is it asked for anything.
+    /// Whether the replica has accepted the stream. No renewal is sent before that.
     accepted: bool,
     served: bool,
 }
@@ -63,7 +64,7 @@ impl Broker {
         }
     }
 
-    /// A replica that does not open the stream in time is lost.
+    /// Abandons the stream if the replica has not accepted it yet.
     pub(super) fn late(&mut self, engine: &mut Engine, stream: u64) {
         if self.stream.as_ref().is_some_and(|present| present.name == stream && !present.accepted) {
             engine.hang_up(self.address(), stream);
@@ -71,7 +72,7 @@ impl Broker {
         }
     }
 
-    /// A message of this stream came. False: it is not the present one.
+    /// Records that a message arrived on `stream`. Returns false if that is not the current stream.
     pub(super) fn heard(&mut self, now: Time, stream: u64) -> bool {
         let Some(present) = self.stream.as_mut().filter(|present| present.name == stream) else {
             return false;
@@ -105,7 +106,7 @@ impl Broker {
         }
         self.sequence += 1;
         let sequence = self.sequence;
-        // The lease counts from before the request leaves.
+        // The lease is measured from before the request is sent.
         present.renewals.push_back((sequence, clocks, now));
         present.renewed = now;
         let (revision, sessions) = (self.view.revision().0, self.registry.len());
@@ -117,7 +118,7 @@ impl Broker {
         self.renew_within(engine, stream, lease / RENEWALS, true);
     }
 
-    /// The next renewal is due after `delay`, or earlier if it was and is not to be put off.
+    /// Schedules the next renewal after `delay`. An earlier deadline is kept unless `postpone` is set.
     fn renew_within(&mut self, engine: &mut Engine, stream: u64, delay: Time, put_off: bool) {
         let Some(present) = self.stream.as_mut().filter(|present| present.name == stream) else { return };
         let at = engine.now + delay;
@@ -142,7 +143,7 @@ impl Broker {
                 let (name, renewed) = (stream.name, stream.renewed);
                 engine.tell(Fact::Granted { broker: self.seat, asked: at, lease_ms });
                 if !engine.has(Fault::RenewsByOldView) {
-                    // The lease may be shorter than this broker knew when it asked for it.
+                    // The granted lease may be shorter than the broker expected when it sent the request.
                     let next = renewed + lease_ms * MILLISECOND / RENEWALS;
                     self.renew_within(engine, name, next.saturating_sub(engine.now), false);
                 }
@@ -151,7 +152,7 @@ impl Broker {
         }
     }
 
-    /// Adds a part of a snapshot; the whole, with the last one.
+    /// Adds a part of a snapshot, and returns the whole snapshot after the last part.
     pub(super) fn collect(&mut self, part: Vec<Change>, first: bool, last: bool) -> Option<Vec<Change>> {
         let stream = self.stream.as_mut()?;
         if first {
@@ -161,7 +162,7 @@ impl Broker {
         if last { stream.snapshot.take() } else { None }
     }
 
-    /// The stream ended: another replica may do better.
+    /// Handles the end of the stream by scheduling a reconnection to the next replica.
     pub(super) fn lost(&mut self, engine: &mut Engine, stream: u64) {
         let Some(present) = self.stream.take_if(|present| present.name == stream) else { return };
         self.pause = if present.served { PAUSE_MIN } else { (self.pause * 2).min(PAUSE_MAX) };
@@ -172,7 +173,7 @@ impl Broker {
         }
     }
 
-    /// For good.
+    /// Closes the stream without reconnecting.
     pub(super) fn end_stream(&mut self, engine: &mut Engine) {
         if let Some(stream) = self.stream.take() {
             engine.hang_up(self.address(), stream.name);

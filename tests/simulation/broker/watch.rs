@@ -1,5 +1,5 @@
-//! The watch thread: the view first, then the sweep, then the acknowledgement. Stands for `watch/apply.rs` and
-//! `watch/lease.rs` of broker-node/broker.
+//! The watch thread. For each update it publishes the view, then sweeps the connections, then acknowledges.
+//! Models `watch/apply.rs` and `watch/lease.rs` of broker-node/broker.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -14,12 +14,12 @@ use crate::fault::Fault;
 use crate::oracle::{Fact, Seen};
 use crate::packet::{BrokerSays, ControlSays, Timer};
 
-/// What the thread is given to do. It does one after the other.
+/// A unit of work for the watch thread, which runs one job at a time.
 #[derive(Debug)]
 pub(super) enum Job {
     Open,
     Accepted(u64),
-    /// The replica should have accepted the stream by now.
+    /// The deadline for the replica to accept the stream has passed.
     Late(u64),
     Said(u64, ControlSays),
     Closed(u64),
@@ -27,16 +27,16 @@ pub(super) enum Job {
     LeaseTick,
 }
 
-/// A step of a job.
+/// An atomic step of a job.
 #[derive(Debug)]
 enum Step {
-    /// From here on every verdict is by this view.
+    /// Publishes a view, which all later authorization decisions use.
     Publish(Box<View>, Seen),
     Sweep(Revision, Vec<Affected>),
     Acknowledge,
-    /// What can wait until after the acknowledgement.
+    /// Cleanup that can wait until after the acknowledgement.
     Finish(Vec<Affected>),
-    /// This node is no member any more.
+    /// This node was removed from the cluster.
     Removed,
     EndStream,
 }
@@ -45,9 +45,9 @@ enum Step {
 pub(super) struct WatchThread {
     jobs: VecDeque<Job>,
     steps: VecDeque<Step>,
-    /// It will take its next step by itself.
+    /// Whether the thread's next step is already scheduled.
     awake: bool,
-    /// What the sweeps of the present job ended.
+    /// The sessions that the current job's sweeps have cut, as pairs of revision and count.
     cuts: Vec<(u64, u64)>,
 }
 
@@ -60,7 +60,7 @@ impl Broker {
         }
     }
 
-    /// The thread's next step.
+    /// Runs the thread's next step.
     pub(super) fn work(&mut self, engine: &mut Engine) {
         if let Some(step) = self.watch.steps.pop_front() {
             self.take_step(engine, step);
@@ -185,7 +185,7 @@ impl Broker {
         }
     }
 
-    /// Says when what the lease permits changes, and closes all sessions when lease and grace are over.
+    /// Tracks the lease state, and closes all sessions when the lease and grace period have expired.
     fn lease_tick(&mut self, engine: &mut Engine) {
         let permitted = self.freshness.permitted(self.now(engine));
         if permitted != self.permitted && permitted == Permitted::Lapsed {
@@ -204,7 +204,7 @@ impl Broker {
         self.close_shut(engine);
     }
 
-    /// It ends in order: no new clients, every gate is shut, and the leader is told so.
+    /// Shuts down gracefully: stops accepting clients, shuts every gate and notifies the leader.
     pub(crate) fn farewell(&mut self, engine: &mut Engine) {
         self.draining = true;
         self.shut_all(engine, Shut::Draining);

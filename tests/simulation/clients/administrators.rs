@@ -1,5 +1,6 @@
-//! Administrators: each asks for one change after the other, and for the fences of some. Stands for `revoqctl`: what is
-//! unknown is reported as unknown, and only what surely did nothing is asked for again.
+//! Simulated administrators. Each requests one change at a time and waits for the fences of some. Models
+//! `revoqctl`: an unknown outcome is reported as unknown, and a change is retried only if it certainly had no
+//! effect.
 
 use std::rc::Rc;
 
@@ -14,20 +15,19 @@ use crate::engine::{Engine, What};
 use crate::oracle::{Fact, Known, actor};
 use crate::packet::{Address, Packet, Request, Response, Timer};
 
-/// Between two requests for a fence that found no leader.
+/// The delay before a failed fence request is retried.
 const FENCE_PAUSE: Time = 200 * MILLISECOND;
 
-/// A fence that is not answered within this time is asked for at another replica.
+/// A fence request that gets no response within this time is sent to another replica.
 const FENCE_PATIENCE: Time = 8 * SECOND;
 
-/// One administrator.
 #[derive(Debug)]
 pub(crate) struct Operator {
     seat: u8,
-    /// The replica that is asked first.
+    /// The replica to try first.
     preferred: u8,
     state: State,
-    /// It asks for nothing more.
+    /// Set once the administrator must not start new operations.
     pub(crate) retired: bool,
 }
 
@@ -60,7 +60,7 @@ impl Operator {
         self.think(engine);
     }
 
-    /// Whether it waits for an answer.
+    /// Returns whether the administrator is waiting for a response.
     pub(crate) fn waits(&self) -> bool {
         !matches!(self.state, State::Thinking)
     }
@@ -86,7 +86,7 @@ impl Operator {
                 self.answered(engine, devices, call, response);
             }
             What::Packet { packet: Packet::Unsent { call }, .. } => self.unsent(engine, devices, call),
-            other => unreachable!("{other:?} is not for an administrator"),
+            other => unreachable!("unexpected event for an administrator: {other:?}"),
         }
     }
 
@@ -102,7 +102,7 @@ impl Operator {
         self.ask(engine, book, operation, certificate);
     }
 
-    /// Asks for a change.
+    /// Requests a change.
     pub(crate) fn ask(
         &mut self,
         engine: &mut Engine,
@@ -126,7 +126,7 @@ impl Operator {
         engine.send(self.address(), Address::Replica(self.preferred), Packet::Call { call, request });
     }
 
-    /// Nobody listens at that replica: the next one, each once.
+    /// Handles a refused connection by trying the next replica. Each replica is tried once.
     fn unsent(&mut self, engine: &mut Engine, devices: &mut [Device], call: u64) {
         self.preferred = (self.preferred + 1) % engine.plan.replicas;
         match &mut self.state {
@@ -157,7 +157,7 @@ impl Operator {
 
     fn changed(&mut self, engine: &mut Engine, devices: &mut [Device], operation: u64, response: Response) {
         let known = match response {
-            Response::Proposed { answer, .. } if answer.is_ok() => Known::Done(answer.expect("it is")),
+            Response::Proposed { answer, .. } if answer.is_ok() => Known::Done(answer.expect("is Ok")),
             Response::Proposed { index, .. } => Known::Refused { index },
             Response::NotDone | Response::NotLeading => Known::NotDone,
             _ => Known::Unknown,
@@ -185,7 +185,7 @@ impl Operator {
         }
     }
 
-    /// Asks for the fence of a revision, at the next replica.
+    /// Requests the fence of a revision from the preferred replica.
     fn fence(&mut self, engine: &mut Engine, revision: u64) {
         let call = engine.name();
         self.state = State::Fencing { revision, call };
@@ -197,7 +197,7 @@ impl Operator {
     fn fenced(&mut self, engine: &mut Engine, revision: u64, response: &Response) {
         let Response::Fenced(lines) = response else {
             self.preferred = (self.preferred + 1) % engine.plan.replicas;
-            // A call that was given up may still be answered: that answer is for nobody.
+            // Clear the call ID, so that a late response to the abandoned call is ignored.
             self.state = State::Fencing { revision, call: 0 };
             engine.after(FENCE_PAUSE, self.address(), Timer::Think);
             return;

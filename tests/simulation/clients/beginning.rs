@@ -1,4 +1,4 @@
-//! The cluster as it is when trouble begins: tenants, authorities, devices with their certificates, broker nodes.
+//! The initial state of the cluster: tenants, authorities, devices with their certificates, and broker nodes.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -15,21 +15,21 @@ use crate::engine::Engine;
 use crate::raft::{Members, Position};
 use crate::replica::Image;
 
-/// When the first command was proposed: 2026.
+/// The time of the first command: 2026-01-01.
 pub(crate) const START: Millis = Millis(1_767_225_600_000);
 
-/// With which brokers join.
+/// The brokers' join token.
 pub(crate) const TOKEN: [u8; 32] = [7; 32];
 
-/// A cluster, and who uses it.
+/// The initial cluster state and its clients.
 #[derive(Debug)]
 pub(crate) struct Beginning {
     pub(crate) image: Rc<Image>,
     pub(crate) book: Book,
     pub(crate) devices: Vec<Device>,
-    /// The numbers of the broker nodes.
+    /// The IDs of the broker nodes.
     pub(crate) nodes: Vec<u64>,
-    /// Certificates that are matched byte for byte.
+    /// Certificates without an authority, which are matched by fingerprint.
     pub(crate) leaves: BTreeSet<Fingerprint>,
 }
 
@@ -42,9 +42,9 @@ impl Builder {
     fn run(&mut self, operation: Operation) -> Outcome {
         self.revision += 1;
         let command = Command::new("beginning", START, operation);
-        let applied = apply(&self.store, Revision(self.revision), &command).expect("memory can be read");
+        let applied = apply(&self.store, Revision(self.revision), &command).expect("in-memory reads cannot fail");
         self.store.commit(&applied.writes);
-        applied.result.expect("a good command")
+        applied.result.expect("setup commands succeed")
     }
 
     fn set(&mut self, key: &str, value: &str) {
@@ -80,12 +80,13 @@ fn initialize() -> Operation {
     }
 }
 
-/// Returns the name of the broker at `seat`. Pairs of brokers share a name, which must prove nothing.
+/// Returns the name of the broker at `slot`. Pairs of brokers share a name, so that a name cannot serve as
+/// proof of identity.
 pub(crate) fn broker_name(seat: u8) -> String {
     format!("broker-{}", seat / 2)
 }
 
-/// A broker that joins.
+/// Returns the operation with which a broker joins.
 pub(crate) fn join(seat: u8, number: u32) -> Operation {
     let node = NewNode {
         name: name(&broker_name(seat)),
@@ -96,7 +97,7 @@ pub(crate) fn join(seat: u8, number: u32) -> Operation {
     Operation::JoinNode { token: TOKEN, node }
 }
 
-/// Makes the cluster of a run.
+/// Builds the initial cluster of a run.
 pub(crate) fn begin(engine: &mut Engine) -> Beginning {
     let mut builder = Builder { store: MemoryStore::new(), revision: 0 };
     let mut book = Book::default();
@@ -129,7 +130,7 @@ fn join_brokers(builder: &mut Builder, book: &mut Book, brokers: u8) -> Vec<u64>
     let mut nodes = Vec::new();
     for seat in 0..brokers {
         let outcome = builder.run(join(seat, book.number()));
-        nodes.push(outcome.node.expect("a join gives a number").0);
+        nodes.push(outcome.node.expect("a join assigns a node ID").0);
     }
     book.nodes.clone_from(&nodes);
     nodes
@@ -143,7 +144,7 @@ fn make_devices(
     let mut devices = Vec::new();
     let mut leaves = BTreeSet::new();
     for number in 0..engine.plan.devices {
-        // The last one shows nothing.
+        // The last device is anonymous.
         if number + 1 == engine.plan.devices {
             devices.push(Device::anonymous());
             continue;

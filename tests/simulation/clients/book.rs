@@ -1,4 +1,4 @@
-//! What administrators know of the cluster: names, certificates, nodes. It may be out of date.
+//! The administrators' inventory of names, certificates and nodes. It may be out of date.
 
 use revoq_credentials::{
     Authority, CertificateId, Credential, Fingerprint, Millis, NameError, NewCertificate, Principal, Serial,
@@ -9,38 +9,38 @@ use crate::broker::Evidence;
 
 pub(crate) const DAY: u64 = 86_400_000;
 
-/// Names of things that there are, or may be, or are no more.
+/// The objects that administrators know about, including ones that were deleted or never created.
 #[derive(Debug, Default)]
 pub(crate) struct Book {
-    /// Every certificate that was ever asked for, with the device that holds its key.
+    /// Every certificate that was ever requested, with the index of the device that holds its key.
     pub(crate) certificates: Vec<(usize, NewCertificate)>,
     pub(crate) tenants: Vec<TenantName>,
-    /// Tenant and name.
+    /// The tenant and name of each authority.
     pub(crate) authorities: Vec<(TenantName, String)>,
-    /// Nodes that run or may come back, and those that never will.
+    /// `nodes` are running or may restart. The nodes in `gone` never will.
     pub(crate) nodes: Vec<u64>,
     pub(crate) gone: Vec<u64>,
     numbers: u32,
 }
 
-/// Any name.
+/// Parses a name of any kind.
 pub(crate) fn name<T: std::str::FromStr<Err = NameError>>(text: &str) -> T {
     text.parse().expect("a valid name")
 }
 
 impl Book {
-    /// Whose numbers begin elsewhere.
+    /// Creates an inventory whose unique numbers start after `numbers`.
     pub(super) fn with_number(numbers: u32) -> Book {
         Book { numbers, ..Book::default() }
     }
 
-    /// A number that was never used.
+    /// Returns a unique number.
     pub(crate) fn number(&mut self) -> u32 {
         self.numbers += 1;
         self.numbers
     }
 
-    /// A certificate for a device, of an authority or without one.
+    /// Creates a certificate for a device, with or without an issuing authority.
     pub(crate) fn certificate(
         &mut self,
         tenant: &str,
@@ -73,7 +73,7 @@ impl Book {
     }
 }
 
-/// An authority that signs.
+/// Creates an authority that has a signing key.
 pub(crate) fn authority(tenant: &str, of: &str, now: Millis) -> Authority {
     let der = format!("{tenant}/{of}").into_bytes();
     Authority {
@@ -91,7 +91,7 @@ pub(crate) fn authority(tenant: &str, of: &str, now: Millis) -> Authority {
     }
 }
 
-/// What a device with this certificate shows.
+/// Returns the identity that a TLS handshake with this certificate establishes.
 pub(crate) fn evidence(new: &NewCertificate) -> Evidence {
     let (fingerprint, not_after) = (new.fingerprint, new.not_after);
     let Some(authority) = &new.authority else { return Evidence::Leaf { fingerprint, not_after } };

@@ -1,11 +1,11 @@
-//! Devices: each connects to some broker, publishes for a while, and comes back elsewhere. Who is refused tries again.
+//! Simulated devices. Each connects to a random broker, publishes for a while and then reconnects. A rejected
+//! device retries.
 
 use crate::broker::Evidence;
 
-/// What a device is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// It waits before it tries again.
+    /// Waiting before the next connection attempt.
     Idle,
     Connecting {
         broker: u8,
@@ -20,17 +20,17 @@ pub(crate) enum State {
     },
 }
 
-/// One device, with everything that it can show.
+/// A device and all credentials that it can present.
 #[derive(Debug)]
 pub(crate) struct Device {
     pub(crate) wallet: Vec<Evidence>,
-    /// The broker that it always goes to.
+    /// If set, the device always connects to this broker.
     pub(crate) home: Option<u8>,
     pub(crate) state: State,
 }
 
 impl Device {
-    /// Shows nothing.
+    /// Creates a device without credentials.
     pub(crate) fn anonymous() -> Device {
         Device { wallet: vec![Evidence::Anonymous], home: None, state: State::Idle }
     }

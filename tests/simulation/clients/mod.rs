@@ -1,4 +1,4 @@
-//! Who uses the cluster: administrators that change it, and devices that connect to it.
+//! The clients of the cluster: administrators that change it, and devices that connect to it.
 
 mod administrators;
 mod beginning;

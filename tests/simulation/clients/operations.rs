@@ -1,4 +1,4 @@
-//! What administrators ask for next.
+//! Random operations for the administrators.
 
 use revoq_credentials::{
     Issuer, NewCertificate, NodeId, Operation, RevocationReason, SealedTicketKeys, Selector, Transition,
@@ -9,7 +9,7 @@ use super::book::{Book, DAY, authority, name};
 use crate::chance::Chance;
 use crate::plan::{GRACES, LEASES, Plan};
 
-/// Draws operations that make sense of what is in the book.
+/// Generates random operations on the objects in the inventory.
 #[derive(Debug)]
 pub(crate) struct Generator<'a> {
     pub(crate) book: &'a mut Book,
@@ -18,7 +18,7 @@ pub(crate) struct Generator<'a> {
 }
 
 impl Generator<'_> {
-    /// The next operation; of a certificate, with the device that it is for.
+    /// Returns the next operation. If it adds a certificate, also returns that certificate and its device.
     pub(crate) fn next(&mut self) -> (Operation, Option<(usize, NewCertificate)>) {
         let terms = if self.plan.terms_change { 8 } else { 0 };
         match self.chance.weighted(&[62, 8, 8, terms, 4, 2, 2, 3, 2]) {
@@ -40,7 +40,7 @@ impl Generator<'_> {
     fn transition(&mut self) -> Operation {
         let selector = self.selector();
         let broad = matches!(selector, Selector::Tenant(_) | Selector::Authority { .. });
-        // What is broad and for good would leave nothing to do.
+        // Broad, irreversible transitions must be rare, or nothing would be left to test.
         let weights = if broad { [50, 50, 2, 1] } else { [42, 40, 10, 8] };
         let transition = match self.chance.weighted(&weights) {
             0 => Transition::Suspend,
@@ -84,7 +84,8 @@ impl Generator<'_> {
         }
     }
 
-    /// A certificate that is issued, or registered: a new one, or one that was deleted perhaps.
+    /// Issues or registers a certificate. A registration may reuse an earlier certificate, which may have
+    /// been deleted.
     fn certificate(&mut self, issue: bool) -> (Operation, Option<(usize, NewCertificate)>) {
         let place = self.chance.index(self.book.certificates.len());
         let (device, of) = self.book.certificates[place].clone();
@@ -93,7 +94,7 @@ impl Generator<'_> {
         let new = if again {
             let mut id = of.id;
             id.0[..4].copy_from_slice(&self.book.number().to_be_bytes());
-            // Of another device now and then, in another tenant perhaps.
+            // Sometimes assign it to another device, possibly in another tenant.
             let other = self.chance.index(self.book.certificates.len());
             let other = self.book.certificates[other].1.clone();
             let moved = self.chance.percent(30);
@@ -134,7 +135,8 @@ impl Generator<'_> {
         Operation::CreateAuthority { authority: authority(&tenant, &of, START) }
     }
 
-    /// A node that is gone; or any, where a grace bounds what it may still do.
+    /// Removes a node that has exited for good. If the grace period is always finite, it may remove a running
+    /// node instead.
     fn remove_node(&mut self) -> Operation {
         let alive = !self.plan.may_never && self.chance.percent(60);
         let from = if alive { &self.book.nodes } else { &self.book.gone };

@@ -1,4 +1,5 @@
-//! A tenant of its own for the end of a run: whatever became of the others, its device is permitted.
+//! A separate tenant for the end of a run. Its device is permitted regardless of what happened to the other
+//! tenants.
 
 use revoq_credentials::{NewCertificate, Operation};
 
@@ -12,7 +13,7 @@ fn certificate() -> NewCertificate {
     Book::with_number(1_000_000).certificate(TENANT, "p", Some("ca"), START)
 }
 
-/// The changes that permit the device.
+/// Returns the operations that create the tenant and permit its device.
 pub(crate) fn setup() -> Vec<Operation> {
     vec![
         Operation::CreateTenant { name: name(TENANT) },
@@ -21,7 +22,6 @@ pub(crate) fn setup() -> Vec<Operation> {
     ]
 }
 
-/// The device.
 pub(crate) fn device() -> Device {
     Device::with(evidence(&certificate()))
 }

@@ -1,4 +1,4 @@
-//! True time, the queue of what happens next, and the processes that it happens to.
+//! The discrete-event engine: true time, the event queue and the lifecycle of processes.
 
 mod network;
 
@@ -16,7 +16,7 @@ use crate::plan::Plan;
 use crate::totals::Totals;
 use crate::trace::Trace;
 
-/// What all processes share, and what none of them may look at but through the network.
+/// The state that all processes share. A process may observe other processes only through the network.
 #[derive(Debug)]
 pub(crate) struct Engine {
     pub(crate) now: Time,
@@ -25,7 +25,7 @@ pub(crate) struct Engine {
     pub(crate) chance: Chance,
     pub(crate) trace: Trace,
     pub(crate) totals: Totals,
-    /// What happened and no invariant has seen yet.
+    /// Observations that the invariants have not checked yet.
     pub(crate) facts: Vec<Fact>,
     queue: BinaryHeap<Scheduled>,
     sequence: u64,
@@ -34,13 +34,13 @@ pub(crate) struct Engine {
     network: Network,
 }
 
-/// Something that happens to a process.
+/// An event that is scheduled for a process.
 #[derive(Debug)]
 pub(crate) struct Scheduled {
     at: Time,
     sequence: u64,
     pub(crate) to: Address,
-    /// The process that it is for, of those that follow each other at this address.
+    /// The generation of the target process, which distinguishes successive processes at one address.
     life: u32,
     pub(crate) what: What,
 }
@@ -65,7 +65,7 @@ impl PartialOrd for Scheduled {
     }
 }
 
-/// The heap gives out its greatest: the earliest.
+/// Reversed, so that the max-heap yields the earliest event first.
 impl Ord for Scheduled {
     fn cmp(&self, other: &Scheduled) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))
@@ -77,7 +77,7 @@ struct Process {
     life: u32,
     up: bool,
     paused: bool,
-    /// What came while it was paused.
+    /// Events that arrived while the process was paused.
     held: Vec<Scheduled>,
 }
 
@@ -101,12 +101,12 @@ impl Engine {
         }
     }
 
-    /// Is this what is deliberately wrong in this run?
+    /// Returns whether `fault` is injected in this run.
     pub(crate) fn has(&self, fault: Fault) -> bool {
         self.fault == Some(fault)
     }
 
-    /// A number that was never used: of a call, a stream.
+    /// Returns a unique ID, for example for a call or a stream.
     pub(crate) fn name(&mut self) -> u64 {
         self.names += 1;
         self.names
@@ -120,7 +120,7 @@ impl Engine {
         self.processes.get(&address).map_or(0, |process| process.life)
     }
 
-    /// The number of the process that runs there; `None` while none does.
+    /// Returns the generation of the process at `address`, or `None` if no process is running there.
     pub(crate) fn alive(&self, address: Address) -> Option<u32> {
         self.processes.get(&address).filter(|process| process.up).map(|process| process.life)
     }
@@ -129,14 +129,14 @@ impl Engine {
         self.processes.get(&address).is_some_and(|process| process.paused)
     }
 
-    /// A process begins at this address.
+    /// Starts a new process at `address`.
     pub(crate) fn start(&mut self, address: Address) {
         let process = self.processes.entry(address).or_default();
         process.life += 1;
         process.up = true;
     }
 
-    /// The process ends. `silent`: the machine does, and nobody hears of it.
+    /// Stops a process. If `silent` is set, the whole machine fails and the peers are not notified.
     pub(crate) fn stop(&mut self, address: Address, silent: bool) {
         let Some(process) = self.processes.get_mut(&address) else { return };
         (process.up, process.paused) = (false, false);
@@ -144,14 +144,14 @@ impl Engine {
         self.cut_streams(address, silent);
     }
 
-    /// The process takes no step: SIGSTOP, or its machine is stopped.
+    /// Pauses a process, for SIGSTOP or a frozen machine.
     pub(crate) fn pause(&mut self, address: Address) {
         if let Some(process) = self.processes.get_mut(&address) {
             process.paused = process.up;
         }
     }
 
-    /// It goes on, with all that came meanwhile.
+    /// Resumes a process and delivers the events that arrived while it was paused.
     pub(crate) fn resume(&mut self, address: Address) {
         let now = self.now;
         let Some(process) = self.processes.get_mut(&address) else { return };
@@ -167,7 +167,7 @@ impl Engine {
         self.queue.push(Scheduled { at, sequence: self.sequence, to, life, what });
     }
 
-    /// The process at `to` does something after a while, unless it ends before.
+    /// Schedules a timer for the process at `to`. The timer is discarded if the process exits first.
     pub(crate) fn after(&mut self, delay: Time, to: Address, timer: Timer) {
         self.at(self.now + delay, to, timer);
     }
@@ -176,7 +176,7 @@ impl Engine {
         self.schedule(at, to, self.life(to), What::Timer(timer));
     }
 
-    /// A step of a thread: some microseconds, or as long as the scheduler lets it wait.
+    /// Returns the delay before a thread's next step: microseconds, or up to 40 ms if it is preempted.
     pub(crate) fn step_delay(&mut self) -> Time {
         if self.chance.below(1_000) < self.plan.preempted_permille {
             return self.chance.between(1_000, 40_000);
@@ -184,7 +184,8 @@ impl Engine {
         self.chance.between(2, 60)
     }
 
-    /// The same for one of many connections: when it is preempted, it may wait for long.
+    /// Like `step_delay`, for a connection task. It competes with many others, so it can be preempted for up
+    /// to a second.
     pub(crate) fn connection_delay(&mut self) -> Time {
         if self.chance.below(1_000) < self.plan.preempted_permille {
             return self.chance.between(1_000, 1_000_000);
@@ -192,7 +193,7 @@ impl Engine {
         self.chance.between(2, 60)
     }
 
-    /// What happens next; time has passed until then. `None` after `end`.
+    /// Advances time to the next event and returns it. Returns `None` if no event is due by `end`.
     pub(crate) fn next(&mut self, end: Time) -> Option<Scheduled> {
         loop {
             if self.queue.peek()?.at > end {
@@ -220,7 +221,8 @@ impl Engine {
         }
     }
 
-    /// A broker that takes a message lets its replica send another.
+    /// Returns flow-control credit to the replica when a broker receives a message, and removes closed
+    /// streams.
     fn note_delivery(&mut self, next: &Scheduled) {
         let What::Packet { from, packet } = &next.what else { return };
         match packet {

@@ -1,5 +1,5 @@
-//! The network: what is sent arrives late, in another order, twice, or not at all. A stream keeps its order, as TCP
-//! does, and breaks.
+//! The simulated network. Packets can be delayed, reordered, duplicated or lost. Like TCP connections,
+//! streams preserve order but can break.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,11 +12,11 @@ type Link = (Address, Address);
 /// The state of all links.
 #[derive(Debug, Default)]
 pub(super) struct Network {
-    /// Nothing passes from the first to the second.
+    /// Links that deliver nothing.
     blocked: BTreeSet<Link>,
-    /// What passes takes so long, at most.
+    /// The maximum delay of each slow link.
     slow: BTreeMap<Link, Time>,
-    /// What TCP sends again when the link is there again.
+    /// Packets that TCP retransmits once their link is unblocked.
     stalled: BTreeMap<Link, VecDeque<Parcel>>,
     streams: BTreeMap<u64, Stream>,
 }
@@ -30,9 +30,9 @@ struct Parcel {
 #[derive(Debug)]
 struct Stream {
     ends: [Address; 2],
-    /// When the last message of each end arrives at the other.
+    /// For each end, the arrival time of the last message that it sent.
     last: [Time; 2],
-    /// One end has closed it: nothing more is sent.
+    /// One end has closed the stream, so nothing more is sent.
     closed: bool,
 }
 
@@ -43,12 +43,12 @@ impl Stream {
 }
 
 impl Engine {
-    /// Nothing passes from `from` to `to` any more.
+    /// Blocks all traffic from `from` to `to`.
     pub(crate) fn block(&mut self, from: Address, to: Address) {
         self.network.blocked.insert((from, to));
     }
 
-    /// Everything passes again, and what was under way is sent again.
+    /// Unblocks a link and retransmits its stalled packets.
     pub(crate) fn unblock(&mut self, from: Address, to: Address) {
         self.network.blocked.remove(&(from, to));
         for parcel in self.network.stalled.remove(&(from, to)).unwrap_or_default() {
@@ -63,7 +63,7 @@ impl Engine {
         self.network.slow.clear();
     }
 
-    /// Messages from `from` to `to` take up to this long; zero: as all others.
+    /// Sets the maximum delay from `from` to `to`. Zero restores the default.
     pub(crate) fn slow_down(&mut self, from: Address, to: Address, most: Time) {
         if most == 0 {
             self.network.slow.remove(&(from, to));
@@ -72,7 +72,7 @@ impl Engine {
         }
     }
 
-    /// Sends a packet that belongs to no stream.
+    /// Sends a packet that is not part of a stream.
     pub(crate) fn send(&mut self, from: Address, to: Address, packet: Packet) {
         let Some(life) = self.alive(to) else {
             if let Packet::Call { call, .. } = packet {
@@ -89,7 +89,7 @@ impl Engine {
         self.transmit(from, to, Parcel { packet, life });
     }
 
-    /// Nobody listens at the other end.
+    /// Delivers a local error, such as a refused connection, to `to`.
     fn bounce(&mut self, to: Address, packet: Packet) {
         let Some(life) = self.alive(to) else { return };
         let at = self.now + self.delay((to, to));
@@ -112,7 +112,8 @@ impl Engine {
             _ => None,
         };
         if self.network.blocked.contains(&link) {
-            // A call whose connection nobody keeps is lost; a stream's bytes are sent again for as long as it lives.
+            // A stream retransmits for as long as it is open. Other packets are lost if their connection is
+            // dropped.
             if stream.is_some() || self.chance.percent(50) {
                 self.network.stalled.entry(link).or_default().push_back(parcel);
             }
@@ -127,7 +128,7 @@ impl Engine {
         self.schedule(at, to, parcel.life, What::Packet { from, packet: parcel.packet });
     }
 
-    /// Opens a stream; what is said on it follows the opening.
+    /// Opens a stream and returns its ID. Messages can be sent at once, and arrive after the header.
     pub(crate) fn open(&mut self, from: Address, to: Address, hello: Hello) -> u64 {
         let stream = self.name();
         let Some(life) = self.alive(to) else {
@@ -146,7 +147,7 @@ impl Engine {
         self.pass(from, stream, Packet::Said { stream, said });
     }
 
-    /// The other end hears that its stream is open.
+    /// Notifies the other end that its stream was accepted.
     pub(crate) fn accept(&mut self, from: Address, stream: u64) {
         self.pass(from, stream, Packet::Accepted { stream });
     }
@@ -158,7 +159,7 @@ impl Engine {
         self.transmit(from, to, Parcel { packet, life });
     }
 
-    /// One end closes a stream: the other hears of it after all that was said.
+    /// Closes a stream gracefully. The other end is notified after all earlier messages.
     pub(crate) fn hang_up(&mut self, from: Address, stream: u64) {
         self.pass(from, stream, Packet::Closed { stream });
         if let Some(known) = self.network.streams.get_mut(&stream) {
@@ -166,7 +167,7 @@ impl Engine {
         }
     }
 
-    /// A stream breaks in the middle: both ends hear of it.
+    /// Breaks a stream and notifies both ends.
     pub(crate) fn break_stream(&mut self, stream: u64) {
         let Some(known) = self.network.streams.remove(&stream) else { return };
         for end in known.ends {
@@ -174,7 +175,7 @@ impl Engine {
         }
     }
 
-    /// Any stream of this process.
+    /// Returns a random stream of a process.
     pub(crate) fn any_stream(&mut self, of: Address) -> Option<u64> {
         let streams = self.network.streams.iter().filter(|(_, stream)| stream.ends.contains(&of));
         let streams: Vec<u64> = streams.map(|(name, _)| *name).collect();
@@ -185,7 +186,7 @@ impl Engine {
         self.network.streams.remove(&stream);
     }
 
-    /// A process ended: the other ends hear of it, unless its machine fell silent.
+    /// Closes the streams of a process that has exited. The peers are notified unless `silent` is set.
     pub(super) fn cut_streams(&mut self, address: Address, silent: bool) {
         let of = |stream: &Stream| stream.ends.contains(&address);
         let cut: Vec<u64> =

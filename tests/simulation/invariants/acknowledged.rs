@@ -1,5 +1,5 @@
-//! A change that was acknowledged is in every later state; one that surely did not happen is in none; one whose outcome
-//! is unknown is there once and whole, or not at all.
+//! An acknowledged change is in every later state. A change that was reported as not applied is in none. A
+//! change with an unknown outcome is applied either once and completely, or not at all.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use crate::oracle::{Fact, Known, Scene, Truth};
 
 #[derive(Debug, Default)]
 pub(super) struct Acknowledged {
-    /// Where in the log each change is that an administrator asked for.
+    /// The log index of each committed operation, by operation ID.
     places: BTreeMap<u64, u64>,
-    /// Entries up to here were read.
+    /// The index of the last entry that was scanned.
     read: u64,
 }
 
@@ -33,17 +33,17 @@ impl Acknowledged {
             Known::Done(outcome) => match answer {
                 Some(Ok(real)) if *real == outcome => Ok(()),
                 _ => Err(format!(
-                    "change {operation} was acknowledged as {outcome:?}, and the log has {answer:?} at {place:?}"
+                    "change {operation} was acknowledged as {outcome:?}, but the log has {answer:?} at {place:?}"
                 )),
             },
             Known::Refused { index } => match answer {
                 Some(Err(_)) if place == Some(index) => Ok(()),
                 _ => Err(format!(
-                    "change {operation} was refused at {index}, and the log has {answer:?} at {place:?}"
+                    "change {operation} was refused at {index}, but the log has {answer:?} at {place:?}"
                 )),
             },
             Known::NotDone if place.is_some() => {
-                Err(format!("change {operation} surely did not happen, and is in the log at {place:?}"))
+                Err(format!("change {operation} was reported as not applied, but is at {place:?}"))
             }
             Known::NotDone | Known::Unknown => Ok(()),
         }

@@ -1,5 +1,5 @@
-//! The audit log is one unbroken chain from its first entry to its last, on every replica, and holds each change that
-//! was acknowledged or refused.
+//! On every replica, the audit log is one unbroken hash chain and contains every change that was acknowledged
+//! or rejected.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use revoq_rows::MemoryStore;
 use super::Invariant;
 use crate::oracle::{Fact, Known, Scene};
 
-/// Entries that are read at a time.
+/// The number of entries to read at a time.
 const PAGE: usize = 500;
 
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ fn entries(store: &MemoryStore) -> Vec<AuditEntry> {
     let mut entries: Vec<AuditEntry> = Vec::new();
     loop {
         let after = entries.last().map_or(0, |entry| entry.number);
-        let page = query::audit(store, after, PAGE).expect("the rows are sound");
+        let page = query::audit(store, after, PAGE).expect("the rows are valid");
         if page.is_empty() {
             return entries;
         }
@@ -30,7 +30,7 @@ fn entries(store: &MemoryStore) -> Vec<AuditEntry> {
 
 impl Invariant for Audited {
     fn name(&self) -> &'static str {
-        "audited"
+        "audit_chain"
     }
 
     fn check(&mut self, _: &Fact, _: &Scene<'_>) -> Result<(), String> {
@@ -43,9 +43,9 @@ impl Invariant for Audited {
             let entries = entries(store);
             verify(&entries).map_err(|fault| format!("replica {}: {fault}", replica.seat))?;
             let last = entries.last().map_or(0, |entry| entry.number);
-            let head = query::audit_head(store).expect("the rows are sound").map_or(0, |head| head.number);
+            let head = query::audit_head(store).expect("the rows are valid").map_or(0, |head| head.number);
             if (entries.first().map(|entry| entry.number), head) != (Some(1), last) {
-                return Err(format!("replica {} has entries up to {last} of {head}", replica.seat));
+                return Err(format!("replica {}: audit log ends at {last}, head is {head}", replica.seat));
             }
             let revisions: BTreeSet<u64> = entries.iter().map(|entry| entry.revision.0).collect();
             for (operation, asked) in scene.history.iter() {
@@ -56,7 +56,7 @@ impl Invariant for Audited {
                     _ => continue,
                 };
                 if !revisions.contains(&revision) {
-                    return Err(format!("change {operation} at {revision} has no entry: {:?}", asked.what));
+                    return Err(format!("change {operation} at {revision} is not audited: {:?}", asked.what));
                 }
             }
         }

@@ -1,9 +1,10 @@
-//! A fence is complete within lease, grace and margin of the leader's clock after the change, whatever is cut off, as
-//! long as the leader has a quorum.
+//! While the leader has a quorum, a fence completes within the lease duration plus the grace period plus the
+//! drift margin, no matter which brokers are unreachable.
 //!
-//! Counted from the change, the leader's election, or the last proof of leadership that failed or took long, whichever
-//! came last. Brokers may go by other terms than those in force for as long as those bound them, counted from when the
-//! leader learned of the change: for so long the longest lease and grace that ever were bound the fence.
+//! The time is measured from the latest of the change, the leader's election and the last leadership proof
+//! that failed or was slow. After the lease settings change, brokers may still use the old ones until those
+//! expire, measured from when the leader learned of the change. During that time, the bound uses the longest
+//! lease and grace period that were ever in effect.
 
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use crate::clock::{MILLISECOND, Time};
 use crate::oracle::{Fact, Scene, Truth};
 use crate::replica::{Replica, Watched};
 
-/// A leader's thread may have to wait for its turn.
+/// Allows for scheduling delays on the leader.
 const SLACK: Time = 300 * MILLISECOND;
 
-/// The longest lease and the longest bounded grace of some settings.
+/// The longest lease and the longest finite grace period in a set of settings.
 #[derive(Clone, Copy, Debug, Default)]
 struct Longest {
     lease: Duration,
@@ -33,7 +34,8 @@ impl Longest {
         }
     }
 
-    /// The longest that a leader may take, in true time: its own clock may be slow.
+    /// Returns the longest time that a fence may take, in true time. It allows for a slow clock on the
+    /// leader.
     fn bound(self) -> Time {
         let bound = with_margin(with_margin(self.lease) + self.grace);
         u64::try_from(bound.as_micros()).expect("leases are short") + SLACK
@@ -42,7 +44,7 @@ impl Longest {
 
 #[derive(Debug, Default)]
 pub(super) struct Bounded {
-    /// Of all settings that ever were in force, up to a revision.
+    /// The maximum over all settings that were in effect before revision `read`.
     ever: Longest,
     read: u64,
 }
@@ -65,7 +67,7 @@ impl Bounded {
             let learned = !replica.keeper.knows(scene.truth.latest().view.settings())
                 || since < replica.keeper.terms_learned + self.ever.bound();
             let bound = if learned { self.ever.bound() } else { in_force.bound() };
-            // Before it is settled, the proof has its time.
+            // A fence that is still waiting for its leadership proof is not late.
             watched.settled.is_some() && scene.now > since + bound
         };
         let fence = replica.keeper.fences.values().find(late)?;
@@ -77,14 +79,14 @@ impl Bounded {
         let waits: Vec<_> = lines.iter().filter(waits).collect();
         let late = scene.now - since;
         Some(format!(
-            "the fence of {revision} is not complete at replica {seat} {late} us after; at {now:?} it waits for {waits:?}"
+            "fence {revision} on replica {seat} is incomplete after {late} us; pending at {now:?}: {waits:?}"
         ))
     }
 }
 
 impl Invariant for Bounded {
     fn name(&self) -> &'static str {
-        "bounded"
+        "fence_deadline"
     }
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {

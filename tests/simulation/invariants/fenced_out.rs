@@ -1,7 +1,7 @@
-//! After a fence for r completed, no packet of a principal that is denied at r passes at any broker, nor is any
-//! delivered to it, until a later change lets it in again.
+//! Once the fence of a revision is complete, no broker passes a packet from or to a principal that is denied
+//! at that revision, until a later change allows the principal again.
 //!
-//! A node that the fence calls unconfirmed is excepted, as the fence says.
+//! Nodes that the fence reports as unconfirmed are exempt.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use crate::oracle::{Fact, Scene};
 
 #[derive(Debug, Default)]
 pub(super) struct FencedOut {
-    /// The highest revision whose fence is complete and does not call the node unconfirmed.
+    /// For each node, the highest revision whose fence completed without reporting the node as unconfirmed.
     floors: BTreeMap<u64, u64>,
-    /// The highest revision whose fence is complete: what holds for nodes that came after it.
+    /// The highest revision whose fence is complete. It applies to nodes that joined later.
     floor: u64,
 }
 
@@ -26,7 +26,7 @@ impl FencedOut {
 
 impl Invariant for FencedOut {
     fn name(&self) -> &'static str {
-        "fenced_out"
+        "fence_enforced"
     }
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
@@ -53,8 +53,8 @@ impl Invariant for FencedOut {
                 }
                 let view = broker.view.revision();
                 Err(format!(
-                    "a packet passes ({direction:?}) at node {} of {principal:?}, which no revision since {floor} lets in, \
-                     and whose fence is complete; the view stands at {view}",
+                    "node {} passed a packet ({direction:?}) for {principal:?}, which has been denied \
+                     since the completed fence of revision {floor}; its view is at revision {view}",
                     broker.node
                 ))
             }

@@ -1,8 +1,8 @@
-//! A broker whose lease ran out admits nobody new, and when its grace ran out too nothing passes and no session is left,
-//! unless a setting says otherwise.
+//! A broker accepts no new clients after its lease expires. After its grace period expires too, it passes no
+//! packets and has no live sessions. The `stale_new` and `stale_grace` settings can relax both rules.
 //!
-//! Both are counted in true time from the moment at which the broker asked for its last lease, with the margin that a
-//! leader allows for clocks that run apart.
+//! Both deadlines are measured in true time from when the broker requested its last lease, plus the margin
+//! that the leader allows for clock drift.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,17 +15,17 @@ use crate::broker::Broker;
 use crate::clock::{MILLISECOND, Time};
 use crate::oracle::{Fact, Scene};
 
-/// Sessions that send nothing are looked at this often, by a thread that may have to wait.
+/// The time within which idle sessions are checked, including scheduling delays.
 const TICK: Time = 200 * MILLISECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Leased {
-    /// When each broker asked for the lease that lasts longest, and its length.
+    /// For each broker, the request time and duration of the lease that expires last.
     asked: BTreeMap<u8, (Time, Duration)>,
 }
 
 impl Leased {
-    /// When the lease and `grace` are over for certain. `None`: there never was a lease.
+    /// Returns when the lease plus `grace` has certainly expired, or `None` if the broker never had a lease.
     fn over(&self, broker: u8, grace: Duration) -> Option<Time> {
         let (asked, lease) = self.asked.get(&broker)?;
         Some(asked + u64::try_from(with_margin(*lease + grace).as_micros()).expect("leases are short"))
@@ -33,15 +33,15 @@ impl Leased {
 
     fn admitted(&self, broker: &Broker, now: Time) -> Result<(), String> {
         match self.over(broker.seat, Duration::ZERO) {
-            None => Err(format!("node {} admits a client without a lease", broker.node)),
+            None => Err(format!("node {} accepted a client without a lease", broker.node)),
             Some(over) if now > over && broker.view.settings().stale_new == StaleNew::Refuse => {
-                Err(format!("node {} admits a client {} us after its lease", broker.node, now - over))
+                Err(format!("node {} accepted a client {} us after lease expiry", broker.node, now - over))
             }
             _ => Ok(()),
         }
     }
 
-    /// Lease and grace are over since then, for certain. `None`: they are not.
+    /// Returns how long ago the lease and grace period certainly expired, or `None` if they may not have.
     fn lapsed(&self, broker: &Broker, now: Time) -> Option<Time> {
         let StaleGrace::Bounded(grace) = broker.view.settings().stale_grace else { return None };
         self.over(broker.seat, grace).filter(|over| *over < now).map(|over| now - over)
@@ -50,7 +50,7 @@ impl Leased {
 
 impl Invariant for Leased {
     fn name(&self) -> &'static str {
-        "leased"
+        "lease_expiry"
     }
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
@@ -73,7 +73,7 @@ impl Invariant for Leased {
                 let broker = scene.broker(*broker);
                 match self.lapsed(broker, scene.now) {
                     Some(late) => Err(format!(
-                        "a packet passes at node {} {late} us after lease and grace",
+                        "node {} passed a packet {late} us after its grace period expired",
                         broker.node
                     )),
                     None => Ok(()),
@@ -84,7 +84,7 @@ impl Invariant for Leased {
                 let late = self.lapsed(broker, scene.now).filter(|late| *late > TICK);
                 match (late, broker.registry.live().next()) {
                     (Some(late), Some((number, _))) => Err(format!(
-                        "session {number} lives at node {} {late} us after lease and grace",
+                        "session {number} is live on node {} {late} us after its grace period expired",
                         broker.node
                     )),
                     _ => Ok(()),

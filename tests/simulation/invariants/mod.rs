@@ -1,4 +1,4 @@
-//! What always holds, one promise a file.
+//! The invariants of the simulation, one per file.
 
 mod acknowledged;
 mod audited;
@@ -17,31 +17,30 @@ pub(crate) use recovered::unrecovered;
 
 use crate::oracle::{Fact, Scene};
 
-/// A promise that is held against everything that happens.
+/// A property that must hold throughout every run.
 pub(crate) trait Invariant: fmt::Debug {
-    /// Its file's name.
+    /// Returns the invariant's name, which matches its file name.
     fn name(&self) -> &'static str;
 
-    /// Something happened; the truth and the history know it already.
+    /// Checks an observation. The reference model and the operation history already include it.
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String>;
 
-    /// Time passed.
+    /// Checks the whole cluster periodically.
     fn survey(&mut self, _scene: &Scene<'_>) -> Result<(), String> {
         Ok(())
     }
 
-    /// Everything is over.
+    /// Checks the final state of the run.
     fn end(&mut self, _scene: &Scene<'_>) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// A promise that was broken.
 #[derive(Clone, Debug)]
 pub(crate) struct Broken {
-    /// Which.
+    /// The name of the violated invariant.
     pub(crate) invariant: &'static str,
-    /// How.
+    /// A description of the violation.
     pub(crate) how: String,
 }
 
@@ -51,7 +50,6 @@ impl fmt::Display for Broken {
     }
 }
 
-/// All of them.
 #[derive(Debug)]
 pub(crate) struct Invariants(Vec<Box<dyn Invariant>>);
 
@@ -70,7 +68,7 @@ impl Invariants {
         ])
     }
 
-    /// None of them: while the others are away.
+    /// Returns an empty set, as a placeholder while the real set is moved out to be checked.
     pub(crate) fn none() -> Invariants {
         Invariants(Vec::new())
     }

@@ -1,5 +1,6 @@
-//! A completed fence names every node that was known, and calls none `confirmed` whose gates were open, nor `fenced` one
-//! that nothing bounds: that one is `unconfirmed`.
+//! A completed fence lists every known node with a truthful status. A `confirmed` node has no open gate for a
+//! denied principal. A node that may still serve such a principal under an unlimited grace period is
+//! `unconfirmed`, not `fenced`.
 
 use revoq_credentials::StaleGrace;
 use revoq_lease::{NodeStanding, Standing};
@@ -11,7 +12,7 @@ use crate::oracle::{Fact, Scene};
 #[derive(Debug, Default)]
 pub(super) struct Named;
 
-/// A live session whose principal no revision since `revision` lets in.
+/// Returns a live session whose principal is denied at `revision` and at every later revision.
 fn open_gate(broker: &Broker, scene: &Scene<'_>, revision: u64) -> Option<u64> {
     let denied =
         broker.registry.live().find(|(_, session)| !scene.truth.lets_in(revision, &session.principal));
@@ -22,17 +23,17 @@ fn judge(line: &NodeStanding, scene: &Scene<'_>, revision: u64, target: u64) -> 
     let process = scene.process_of(line.node);
     let node = line.node;
     match line.standing {
-        Standing::Waiting { .. } => Err(format!("node {node} is waited for in a fence that is complete")),
+        Standing::Waiting { .. } => Err(format!("node {node} is still pending in a completed fence")),
         Standing::Confirmed => {
             let open = process.and_then(|broker| open_gate(broker, scene, revision));
             let behind = process.filter(|broker| {
                 broker.view.revision().0 < target && broker.registry.live().next().is_some()
             });
             match (open, behind) {
-                (Some(session), _) => Err(format!("node {node} is confirmed, and session {session} is open")),
+                (Some(session), _) => Err(format!("node {node} is confirmed, but session {session} is open")),
                 (None, Some(broker)) => {
                     let view = broker.view.revision();
-                    Err(format!("node {node} is confirmed, and its view stands at {view}"))
+                    Err(format!("node {node} is confirmed, but its view is at revision {view}"))
                 }
                 (None, None) => Ok(()),
             }
@@ -42,7 +43,7 @@ fn judge(line: &NodeStanding, scene: &Scene<'_>, revision: u64, target: u64) -> 
             let serving = process.filter(boundless).filter(|broker| broker.registry.live().next().is_some());
             match serving.and_then(|broker| open_gate(broker, scene, revision)) {
                 Some(session) => {
-                    Err(format!("node {node} is fenced, nothing bounds it, and session {session} is open"))
+                    Err(format!("node {node} is fenced, but serves session {session} with unlimited grace"))
                 }
                 None => Ok(()),
             }
@@ -51,7 +52,7 @@ fn judge(line: &NodeStanding, scene: &Scene<'_>, revision: u64, target: u64) -> 
             Err(format!("node {node} is reported as exited, but is running"))
         }
         Standing::Unconfirmed { .. } if !scene.truth.never_in_force() => {
-            Err(format!("node {node} is unconfirmed, and every grace there was has a bound"))
+            Err(format!("node {node} is unconfirmed, but the grace period was always finite"))
         }
         Standing::Exited | Standing::Unconfirmed { .. } => Ok(()),
     }
@@ -59,18 +60,18 @@ fn judge(line: &NodeStanding, scene: &Scene<'_>, revision: u64, target: u64) -> 
 
 impl Invariant for Named {
     fn name(&self) -> &'static str {
-        "named"
+        "fence_report"
     }
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
         let Fact::Fence { revision, lines, .. } = fact else { return Ok(()) };
         let Some(at) = scene.truth.at(*revision) else {
-            return Err(format!("the fence of {revision} is complete, which nobody committed"));
+            return Err(format!("a fence completed for uncommitted revision {revision}"));
         };
-        // Those that were known, and have not been removed since.
+        // The nodes that were registered at the revision and have not been removed since.
         let mut known = at.nodes.intersection(&scene.truth.latest().nodes);
         if let Some(node) = known.find(|node| !lines.iter().any(|line| line.node == **node)) {
-            return Err(format!("the fence of {revision} does not name node {node}"));
+            return Err(format!("the fence of {revision} does not list node {node}"));
         }
         let target = scene.truth.last_event(*revision);
         lines

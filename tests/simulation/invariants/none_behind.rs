@@ -1,7 +1,8 @@
-//! No process serves whose view lacks a revision whose fence is complete, unless the fence called its node unconfirmed.
+//! No broker serves clients with a view that lacks a revision whose fence is complete, unless the fence
+//! reported its node as unconfirmed.
 //!
-//! What [`fenced_out`](super::fenced_out) sees only when a packet passes, this one sees when a fence completes or a grant
-//! arrives: whether a packet could.
+//! [`fence_enforced`](super::fence_enforced) detects a violation only when a packet passes. This invariant
+//! checks whether a packet could pass, each time a fence completes or a grant arrives.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::oracle::{Fact, Scene};
 
 #[derive(Debug, Default)]
 pub(super) struct NoneBehind {
-    /// Up to which revision each node's processes must have every event, or not serve.
+    /// For each node, the revision that its view must have reached before it may serve clients.
     floors: BTreeMap<u64, u64>,
     floor: u64,
 }
@@ -28,7 +29,7 @@ impl NoneBehind {
         match broker.permitted(scene.now) {
             Permitted::Never | Permitted::Lapsed => Ok(()),
             permitted => Err(format!(
-                "node {} may serve ({permitted:?}) with a view of {view}, and the fence of {floor} is complete",
+                "node {} may serve ({permitted:?}) at revision {view} after the fence of {floor} completed",
                 broker.node
             )),
         }
@@ -37,7 +38,7 @@ impl NoneBehind {
 
 impl Invariant for NoneBehind {
     fn name(&self) -> &'static str {
-        "none_behind"
+        "no_stale_view"
     }
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {

@@ -1,4 +1,4 @@
-//! Replicas that stand at the same index have the same state.
+//! Replicas at the same log index have the same state.
 
 use super::Invariant;
 use crate::oracle::{Digest, Fact, Scene};
@@ -14,11 +14,11 @@ impl Invariant for SameState {
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
         let Fact::Applied { replica, at, digest } = fact else { return Ok(()) };
         let Some(change) = scene.truth.at(at.index) else {
-            return Err(format!("replica {replica} applied {at:?}, which nobody committed"));
+            return Err(format!("replica {replica} applied {at:?}, which was never committed"));
         };
         if change.digest != *digest {
             return Err(format!(
-                "replica {replica} stands at {at:?} with another state than the log leads to"
+                "replica {replica} differs from the reference model at {at:?}"
             ));
         }
         Ok(())
@@ -28,11 +28,11 @@ impl Invariant for SameState {
         for replica in scene.replicas {
             let machine = &replica.machine;
             if Digest::of(&machine.store) != machine.digest {
-                return Err(format!("the digest of replica {} is not that of its rows", replica.seat));
+                return Err(format!("the digest of replica {} does not match its rows", replica.seat));
             }
             let truth = scene.truth.machine();
             if machine.at == truth.at && machine.store != truth.store {
-                return Err(format!("replica {} has other rows than the log leads to", replica.seat));
+                return Err(format!("the rows of replica {} differ from the reference model", replica.seat));
             }
         }
         Ok(())

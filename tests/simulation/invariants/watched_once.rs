@@ -1,5 +1,5 @@
-//! A watcher sees each event once and in order, or a snapshot that covers it; and its view is the one that the log leads
-//! to.
+//! A watcher receives each event exactly once and in order, or a snapshot that includes it. Its view matches
+//! the reference model.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use crate::oracle::{Fact, Scene, Seen, Truth};
 
 #[derive(Debug, Default)]
 pub(super) struct WatchedOnce {
-    /// Up to which revision each broker's process has seen everything.
+    /// For each broker process, the revision up to which it has received every event.
     seen: BTreeMap<u8, u64>,
 }
 
-/// The event that comes after `after` and before `before`, if there is one.
+/// Returns the first revision strictly between `after` and `before` that has an event.
 fn missed(truth: &Truth, after: u64, before: u64) -> Option<u64> {
     (after + 1..before).find(|index| truth.at(*index).is_some_and(|change| change.has_event))
 }
@@ -20,15 +20,15 @@ fn missed(truth: &Truth, after: u64, before: u64) -> Option<u64> {
 fn follow(truth: &Truth, seen: u64, how: &Seen, revision: u64) -> Result<(), String> {
     let mut last = seen;
     match how {
-        Seen::Snapshot if revision < seen => Err(format!("a snapshot of {revision} after {seen}")),
+        Seen::Snapshot if revision < seen => Err(format!("snapshot {revision} after revision {seen}")),
         Seen::Snapshot => Ok(()),
         Seen::Events(events) => {
             for event in events {
                 if *event <= last {
-                    return Err(format!("the event of {event} after {last}"));
+                    return Err(format!("event {event} after revision {last}"));
                 }
                 if let Some(missed) = missed(truth, last, *event) {
-                    return Err(format!("the event of {event} after {last}, and {missed} was never seen"));
+                    return Err(format!("event {event} after revision {last}, but missed event {missed}"));
                 }
                 last = *event;
             }
@@ -36,7 +36,7 @@ fn follow(truth: &Truth, seen: u64, how: &Seen, revision: u64) -> Result<(), Str
         }
         Seen::Progress => match missed(truth, last, revision + 1) {
             Some(missed) => {
-                Err(format!("nothing is said to have happened up to {revision}, but {missed} did"))
+                Err(format!("progress up to revision {revision}, but missed event {missed}"))
             }
             None => Ok(()),
         },
@@ -45,7 +45,7 @@ fn follow(truth: &Truth, seen: u64, how: &Seen, revision: u64) -> Result<(), Str
 
 impl Invariant for WatchedOnce {
     fn name(&self) -> &'static str {
-        "watched_once"
+        "watch_order"
     }
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
@@ -57,15 +57,15 @@ impl Invariant for WatchedOnce {
             Fact::Viewed { broker, view, seen: how } => {
                 let revision = view.revision().0;
                 let Some(change) = scene.truth.at(revision) else {
-                    return Err(format!("broker {broker} sees revision {revision}, which nobody committed"));
+                    return Err(format!("broker {broker} received uncommitted revision {revision}"));
                 };
                 let seen = self.seen.entry(*broker).or_default();
                 follow(scene.truth, *seen, how, revision)
-                    .map_err(|error| format!("broker {broker} sees {error}"))?;
+                    .map_err(|error| format!("broker {broker} received {error}"))?;
                 *seen = revision.max(*seen);
                 if change.view != *view {
                     return Err(format!(
-                        "the view of broker {broker} at {revision} is not the one that the log leads to"
+                        "the view of broker {broker} at {revision} differs from the reference model"
                     ));
                 }
                 Ok(())

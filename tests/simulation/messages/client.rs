@@ -1,4 +1,4 @@
-//! A client, as MQTT wants it to be.
+//! A simulated client that follows the MQTT specification.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -11,29 +11,29 @@ use super::people;
 use super::stage::Stage;
 use crate::clock::{MILLISECOND, SECOND, Time};
 
-/// Messages that wait for their acknowledgements.
+/// The maximum number of unacknowledged messages.
 const OUTBOX_MAX: usize = 6;
-/// A kept session is kept for longer than any run takes.
+/// The expiry interval of a persistent session, which is longer than any run.
 const KEPT_S: u32 = 3_600;
 
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) index: usize,
     pub(super) phase: Phase,
-    /// The connection that it uses. It may have left others open.
+    /// The current connection. The client may have left earlier ones open.
     wire: Option<u64>,
     pub(super) credential: u8,
-    /// It wants a new session until it has one.
+    /// Whether to connect with Clean Start. It stays set until a CONNACK arrives.
     is_cleaning: bool,
     session: Position,
     era: u64,
     pub(super) outbox: VecDeque<Out>,
     last_id: u16,
-    /// Identifiers of QoS 2 for which PUBREL did not come.
+    /// The packet IDs of received QoS 2 messages that are waiting for PUBREL.
     received: BTreeSet<u16>,
-    /// Subscriptions that it changes on this connection.
+    /// The packet IDs of unacknowledged SUBSCRIBE and UNSUBSCRIBE packets on this connection.
     asked: BTreeSet<u16>,
-    /// It does nothing of its own accord any more, but to be connected.
+    /// Set once the client must only stay connected and start nothing new.
     pub(super) is_retired: bool,
 }
 
@@ -44,13 +44,13 @@ pub(super) enum Phase {
     Up,
 }
 
-/// A message that is not acknowledged.
+/// A published message that has not been acknowledged yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Out {
     packet_id: u16,
     letter: u64,
     qos: u8,
-    /// PUBREC has come.
+    /// Whether PUBREC has arrived.
     is_recorded: bool,
 }
 
@@ -78,11 +78,11 @@ impl Client {
         stage.after(delay, What::Duty { place: Place::Client(self.index), life: 0 });
     }
 
-    /// It does something.
+    /// Performs the client's next random action.
     pub(super) fn act(&mut self, stage: &mut Stage) {
         self.look_later(stage);
         match self.phase {
-            // Whoever does little is connected for long.
+            // A client that acts rarely reconnects more readily, so that it is connected most of the time.
             Phase::Away if self.is_retired || stage.chance.percent(stage.plan.think_ms.max(20)) => {
                 self.connect(stage);
             }
@@ -116,7 +116,7 @@ impl Client {
         }
     }
 
-    /// Connects to any broker node.
+    /// Connects to a random broker node.
     fn connect(&mut self, stage: &mut Stage) {
         let node = u8::try_from(stage.chance.below(u64::from(stage.plan.nodes))).expect("few nodes");
         let wire = stage.open(Place::Client(self.index), Place::Node(node), None);
@@ -147,7 +147,7 @@ impl Client {
         self.phase = Phase::Away;
     }
 
-    /// Its session is over.
+    /// Discards the client's session state.
     fn forget(&mut self) {
         self.outbox.clear();
         self.received.clear();
@@ -218,18 +218,19 @@ impl Client {
         }
     }
 
-    /// PUBACK.
+    /// Handles PUBACK.
     fn finish(&mut self, stage: &mut Stage, packet_id: u16) {
         if let Some(at) = self.outbox.iter().position(|out| out.packet_id == packet_id && out.qos == 1) {
-            let letter = self.outbox.remove(at).expect("it was found").letter;
+            let letter = self.outbox.remove(at).expect("the index was just found").letter;
             stage.tell(Fact::Acknowledged { letter });
         }
     }
 
-    /// CONNACK: what was not acknowledged is sent again, in order, or is lost with its session.
+    /// Handles CONNACK. Resends the unacknowledged messages in order, or discards them if the session is new.
     fn begin(&mut self, stage: &mut Stage, is_present: bool, session: Position) {
         (self.phase, self.is_cleaning) = (Phase::Up, false);
-        // A claim of an earlier connection may come late, and begin another session. That no client can know.
+        // A late claim from an earlier connection may have started another session. A real client cannot
+        // detect that.
         let is_same = session == self.session;
         self.session = session;
         if !is_present || !is_same {

@@ -1,4 +1,4 @@
-//! What happened, for the promises that are held against it.
+//! The observations that the invariants check.
 
 use std::rc::Rc;
 
@@ -6,24 +6,24 @@ use bytes::Bytes;
 use revoq_message_log::{Applied, Position};
 
 #[derive(Clone, Debug)]
-#[expect(dead_code, reason = "some fields are there for who reads a trace")]
+#[expect(dead_code, reason = "some fields are only printed in traces")]
 pub(super) enum Fact {
-    /// An entry is committed.
+    /// An entry was committed.
     Committed { index: u64, entry: Bytes, applied: Rc<Applied> },
-    /// A client has its session, and CONNACK leaves.
+    /// A node gave a client its session and sent CONNACK.
     Connected { link: u64, client: usize, session: Position, claim: Position },
-    /// A connection has ended at its node.
+    /// A node saw a connection end.
     Ended { link: u64, client: usize, is_goodbye: bool },
-    /// PUBLISH comes to a node.
+    /// A node received PUBLISH.
     Came { letter: u64, client: usize },
-    /// A node says that no kept session wants a topic.
+    /// A node acknowledged a message without the log, because no persistent session subscribes to its topic.
     Trusted { node: u8, tenant: &'static str, topic: &'static str },
-    /// PUBACK or PUBREC comes to the publisher.
+    /// The publisher received PUBACK or PUBREC.
     Acknowledged { letter: u64 },
-    /// SUBACK leaves.
+    /// A node sent SUBACK.
     Subscribed { session: Position, claim: Position, client: usize, topic: u8 },
-    /// UNSUBSCRIBE comes to a node.
+    /// A node received UNSUBSCRIBE.
     Unsubscribed { session: Position, claim: Position, client: usize, topic: u8 },
-    /// A client has a message that it did not know by its identifier.
+    /// A client received a message that it did not recognize as a duplicate by its packet ID.
     Delivered { client: usize, letter: u64, qos: u8 },
 }

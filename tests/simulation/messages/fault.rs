@@ -1,52 +1,51 @@
-//! What is deliberately wrong, to see that the invariants would find it.
+//! Deliberate bugs that verify that the invariants can fail.
 
-/// A rule that a broker node breaks, or whoever is named.
+/// A deliberate bug in a simulated broker node or replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It trusts its table of what kept sessions want without a lease.
+    /// A node trusts its table of persistent subscriptions without holding a lease.
     TableWithoutLease,
-    /// It acknowledges QoS 1 before the message is in the log.
+    /// A node acknowledges a QoS 1 message before it is committed.
     AcknowledgedBeforeCommit,
-    /// It sends PUBCOMP before the log has forgotten the identifier.
+    /// A node sends PUBCOMP before the log has released the packet ID.
     ReleasedBeforeForgotten,
-    /// It sends PUBREL before it is committed that the client has the message.
+    /// A node sends PUBREL before the client's PUBREC is committed.
     ReleasedBeforeNoted,
-    /// It sends PUBLISH of QoS 2 before the identifier is committed.
+    /// A node sends a QoS 2 PUBLISH before its packet ID is committed.
     SentBeforeBound,
-    /// It does not read what may have come before its subscription was answered.
+    /// A node does not read the messages that may have been queued before its subscription was confirmed.
     SubscribedWithoutReading,
-    /// It hands over what is sent while some of a session's messages may not be.
+    /// A node delivers pushed messages before the leader pushes all of the session's queues.
     FollowedTooSoon,
-    /// It hands over a page from its end.
+    /// A node delivers a page of messages in reverse order.
     PageBackwards,
-    /// It says that it wants nothing by a filter while another session's subscription to it is not answered.
+    /// A node stops delivery for a filter while another session's subscription to it is pending.
     LeftWhileSubscribing,
-    /// It does not ask, on a new stream, whose its clients' ids are.
+    /// A node does not check on a new stream whether its clients were taken over.
     TakeoversMissed,
-    /// It gives commands that are not answered new numbers.
+    /// A node resends unanswered commands with new sequence numbers.
     AskedAnew,
-    /// It claims client ids by a revision of credentials that it does not know.
+    /// A node claims client IDs with a credential revision that it has not seen.
     JudgedTooLate,
-    /// It publishes messages of transient clients for another tenant.
+    /// A node publishes the messages of clean sessions in the wrong tenant.
     TenantsMixedUp,
-    /// A replica answers that has not come as far as the reader must know.
+    /// A replica serves a read before it has reached the required position.
     ReadTooEarly,
-    /// A replica leaves out some rows.
+    /// A replica skips some writes.
     WriteSkipped,
-    /// Once in a while messages are not deleted that nobody needs.
+    /// Messages that no session needs are occasionally not deleted.
     DeletionForgotten,
     /// A leader's clock is two hours ahead.
     ClockAhead,
-    /// A replica leads that lacks what earlier leaders committed.
+    /// A replica acts as leader before it has applied the entries of earlier leaders.
     LeadsTooEarly,
-    /// The leader takes every broker node for lost.
+    /// The leader declares every broker node lost.
     LostTooSoon,
     /// The leader authorizes every will.
     WillsUnchecked,
 }
 
 impl Fault {
-    /// All of them.
     pub(super) const ALL: [Fault; 20] = [
         Fault::TableWithoutLease,
         Fault::AcknowledgedBeforeCommit,

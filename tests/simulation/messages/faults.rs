@@ -1,36 +1,37 @@
-//! Each invariant can fail: what is deliberately wrong is found within so many seeds, and by the promise that it breaks.
+//! Verifies that each invariant can fail: every injected fault must be detected within a bounded number of
+//! seeds, and by an invariant that it is expected to violate.
 
 use super::fault::Fault;
 use super::world::run;
 
-/// Seeds that are tried.
+/// Only seeds below this limit are tried.
 const SEEDS_MAX: u64 = 2_000;
 
-/// The promises that a fault breaks.
+/// Returns the names of the invariants that a fault may violate.
 fn breaks(fault: Fault) -> &'static [&'static str] {
     match fault {
-        Fault::TableWithoutLease | Fault::LeadsTooEarly => &["trusted", "acknowledged"],
+        Fault::TableWithoutLease | Fault::LeadsTooEarly => &["interest_table", "acknowledged"],
         Fault::AcknowledgedBeforeCommit | Fault::ReleasedBeforeForgotten => &["acknowledged"],
         Fault::ReleasedBeforeNoted | Fault::SentBeforeBound => &["exactly_once"],
-        Fault::ReadTooEarly => &["exactly_once", "acknowledged", "counted"],
-        // What never comes is never finished either.
+        Fault::ReadTooEarly => &["exactly_once", "acknowledged", "queue_accounting"],
+        // A message that is never delivered is never removed from its queue either.
         Fault::SubscribedWithoutReading | Fault::FollowedTooSoon | Fault::LeftWhileSubscribing => {
-            &["acknowledged", "ordered", "counted"]
+            &["acknowledged", "ordered", "queue_accounting"]
         }
         Fault::PageBackwards => &["ordered"],
-        Fault::TakeoversMissed => &["fenced"],
+        Fault::TakeoversMissed => &["takeover"],
         Fault::AskedAnew => &["applied_once"],
         Fault::JudgedTooLate => &["purged"],
-        Fault::TenantsMixedUp => &["apart"],
+        Fault::TenantsMixedUp => &["tenant_isolation"],
         Fault::WriteSkipped => &["same_rows"],
-        // What a session has finished is known by its deletion.
-        Fault::DeletionForgotten => &["counted", "exactly_once"],
-        Fault::ClockAhead => &["present"],
+        // Deletion is the only record that a session has finished with a message.
+        Fault::DeletionForgotten => &["queue_accounting", "exactly_once"],
+        Fault::ClockAhead => &["session_persistence"],
         Fault::LostTooSoon | Fault::WillsUnchecked => &["wills"],
     }
 }
 
-/// Seeds that are passed over: few find these faults.
+/// Returns the first seed to try. Few seeds detect these faults, so the search starts near one that does.
 fn skipped(fault: Fault) -> u64 {
     match fault {
         Fault::LeadsTooEarly => 785,
@@ -41,18 +42,18 @@ fn skipped(fault: Fault) -> u64 {
     }
 }
 
-/// The first seed that finds a fault.
+/// Runs seeds until one detects the fault.
 fn find(fault: Fault) {
     for seed in skipped(fault)..SEEDS_MAX {
         let Some(broken) = run(seed, Some(fault), false).broken else { continue };
-        println!("{fault:?} is found by seed {seed}: {broken}");
+        println!("{fault:?} was detected by seed {seed}: {broken}");
         assert!(
             breaks(fault).contains(&broken.invariant),
-            "{fault:?} breaks another promise at seed {seed}: {broken}"
+            "{fault:?} violates an unexpected invariant at seed {seed}: {broken}"
         );
         return;
     }
-    panic!("{fault:?} is not found by {SEEDS_MAX} seeds");
+    panic!("{fault:?} was not detected within {SEEDS_MAX} seeds");
 }
 
 macro_rules! faults {
@@ -65,31 +66,31 @@ macro_rules! faults {
         )*
 
         #[test]
-        fn every_fault_has_its_test() {
+        fn every_fault_has_a_test() {
             assert_eq!([$(Fault::$fault),*], Fault::ALL);
         }
     };
 }
 
 faults! {
-    a_table_that_is_trusted_without_a_lease: TableWithoutLease,
-    an_ack_before_the_commit: AcknowledgedBeforeCommit,
-    a_pubcomp_before_the_identifier_is_forgotten: ReleasedBeforeForgotten,
-    a_pubrel_before_the_pubrec_is_committed: ReleasedBeforeNoted,
-    a_publish_before_its_identifier_is_committed: SentBeforeBound,
-    a_subscription_that_does_not_read_what_came_before: SubscribedWithoutReading,
-    a_session_that_follows_too_soon: FollowedTooSoon,
-    a_page_that_is_handed_over_backwards: PageBackwards,
-    a_filter_that_is_left_while_somebody_subscribes: LeftWhileSubscribing,
-    takeovers_that_nobody_asks_about: TakeoversMissed,
-    commands_that_get_new_numbers: AskedAnew,
-    a_claim_by_a_revision_that_is_not_known: JudgedTooLate,
-    tenants_that_are_mixed_up: TenantsMixedUp,
-    a_replica_that_reads_too_early: ReadTooEarly,
-    a_write_that_is_skipped: WriteSkipped,
-    a_deletion_that_is_forgotten: DeletionForgotten,
-    a_leader_whose_clock_is_ahead: ClockAhead,
-    a_leader_that_begins_too_early: LeadsTooEarly,
-    nodes_that_are_lost_too_soon: LostTooSoon,
-    wills_that_are_not_checked: WillsUnchecked,
+    detects_an_interest_table_trusted_without_a_lease: TableWithoutLease,
+    detects_an_ack_before_the_commit: AcknowledgedBeforeCommit,
+    detects_pubcomp_before_the_packet_id_is_released: ReleasedBeforeForgotten,
+    detects_pubrel_before_pubrec_is_committed: ReleasedBeforeNoted,
+    detects_publish_before_its_packet_id_is_committed: SentBeforeBound,
+    detects_a_subscription_that_skips_queued_messages: SubscribedWithoutReading,
+    detects_pushed_messages_delivered_too_soon: FollowedTooSoon,
+    detects_a_page_delivered_in_reverse: PageBackwards,
+    detects_delivery_stopped_during_a_subscribe: LeftWhileSubscribing,
+    detects_missed_takeovers: TakeoversMissed,
+    detects_commands_resent_with_new_numbers: AskedAnew,
+    detects_a_claim_with_an_unseen_revision: JudgedTooLate,
+    detects_a_publish_in_the_wrong_tenant: TenantsMixedUp,
+    detects_a_stale_read: ReadTooEarly,
+    detects_a_skipped_write: WriteSkipped,
+    detects_a_skipped_deletion: DeletionForgotten,
+    detects_a_leader_whose_clock_is_ahead: ClockAhead,
+    detects_a_leader_that_starts_before_catching_up: LeadsTooEarly,
+    detects_nodes_declared_lost_too_soon: LostTooSoon,
+    detects_unauthorized_wills: WillsUnchecked,
 }

@@ -1,23 +1,23 @@
-//! Messages of clients: what is known of each by its number, and its wire form.
+//! The messages that clients publish: their metadata, identified by a message ID, and their encoding.
 
 use bytes::Bytes;
 use revoq_message::{Epoch, Message, Tick};
 use revoq_mqtt::{Publish, PublishProperties, QoS};
 
-/// The tenants. Their clients use the same names.
+/// The tenants. They use the same client IDs.
 pub(super) const TENANTS: [&str; 2] = ["a", "b"];
-/// The topics of each.
+/// The topics of each tenant.
 pub(super) const TOPICS: [&str; 3] = ["t/0", "t/1", "t/2"];
 
-/// A message that a client publishes, or leaves as its will.
+/// A message that a client publishes or registers as its will.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Letter {
     pub(super) tenant: usize,
     pub(super) topic: u8,
     pub(super) qos: u8,
-    /// The client that wrote it.
+    /// The index of the publishing client.
     pub(super) by: usize,
-    /// The session of that client, as it counts them.
+    /// The publisher's own count of its sessions.
     pub(super) era: u64,
     pub(super) is_will: bool,
 }
@@ -31,7 +31,7 @@ pub(super) fn qos(number: u8) -> QoS {
 }
 
 impl Letter {
-    /// As it stands in the log, with its number as the payload.
+    /// Encodes the message as the log stores it, with its ID as the payload.
     pub(super) fn encode(&self, number: u64, unix_ms: u64) -> Vec<u8> {
         let packet = Publish {
             dup: false,
@@ -48,12 +48,12 @@ impl Letter {
     }
 }
 
-/// The number of the letter in a message.
+/// Returns the ID of an encoded message.
 pub(super) fn number(message: &[u8]) -> u64 {
     number_in(&Message::decode(&mut Bytes::copy_from_slice(message), Epoch(0)).expect("a message"))
 }
 
-/// The same of a decoded message.
+/// Returns the ID of a decoded message.
 pub(super) fn number_in(message: &Message) -> u64 {
     u64::from_be_bytes(message.payload()[..].try_into().expect("a number"))
 }

@@ -1,4 +1,4 @@
-//! The replicated log: entries that are under way, and those that are committed.
+//! The simulated replicated log, with its in-flight and committed entries.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -12,25 +12,25 @@ use super::packet::What;
 use super::stage::Stage;
 use crate::clock::{MILLISECOND, Time};
 
-/// A committed entry, and what it came to.
+/// A committed entry and the result of applying it.
 #[derive(Clone, Debug)]
 pub(super) struct Committed {
     pub(super) entry: Bytes,
-    /// The leader that submitted it.
+    /// The term in which the entry was submitted.
     pub(super) term: u64,
     pub(super) applied: Rc<Applied>,
 }
 
 #[derive(Debug)]
 pub(super) struct Log {
-    /// Who leads, and since when it is so.
+    /// The current leader and its term.
     pub(super) leader: u8,
     pub(super) term: u64,
     pub(super) entries: Vec<Committed>,
-    /// The rows as the last committed entry leaves them.
+    /// The rows after the last committed entry.
     pub(super) rows: MemoryStore,
     under_way: VecDeque<Bytes>,
-    /// When the last of those is committed.
+    /// When the last in-flight entry will be committed.
     last: Time,
     fault: Option<Fault>,
 }
@@ -48,17 +48,18 @@ impl Log {
         }
     }
 
-    /// The index of the last committed entry.
+    /// Returns the index of the last committed entry.
     pub(super) fn committed(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    /// Whether this is the last entry, and none is under way: nothing comes of an earlier leader any more.
+    /// Returns whether `index` is the last entry and none is in flight, so that no entry of an earlier leader
+    /// can still be committed.
     pub(super) fn ends_at(&self, index: u64) -> bool {
         index == self.committed() && self.under_way.is_empty()
     }
 
-    /// A replica that takes itself for the leader of a term has an entry.
+    /// Submits an entry. It is dropped unless the replica really is the leader of `term`.
     pub(super) fn submit(&mut self, stage: &mut Stage, seat: u8, term: u64, entry: Vec<u8>) {
         if (seat, term) != (self.leader, self.term) {
             return;
@@ -69,13 +70,14 @@ impl Log {
         stage.at(self.last, What::Commit);
     }
 
-    /// The first entry that is under way is committed, unless an election has decided about it.
+    /// Commits the oldest in-flight entry. Returns false if an election has already committed or dropped it.
     pub(super) fn commit_next(&mut self) -> bool {
         let next = self.under_way.pop_front();
         next.map(|entry| self.commit(entry)).is_some()
     }
 
-    /// Another replica leads, or the same in another term. Some of what was under way is committed all the same, in order.
+    /// Starts a new term, possibly with the same leader. A random prefix of the in-flight entries is
+    /// committed.
     pub(super) fn elect(&mut self, stage: &mut Stage, leader: u8) {
         let kept = stage.chance.index(self.under_way.len() + 1);
         for entry in std::mem::take(&mut self.under_way).into_iter().take(kept) {
@@ -87,7 +89,7 @@ impl Log {
 
     fn commit(&mut self, entry: Bytes) {
         let index = self.committed() + 1;
-        let mut applied = apply(&self.rows, index, &entry).expect("rows in memory are read");
+        let mut applied = apply(&self.rows, index, &entry).expect("in-memory reads cannot fail");
         if self.fault == Some(Fault::DeletionForgotten) {
             applied
                 .writes
@@ -98,7 +100,7 @@ impl Log {
     }
 }
 
-/// The commands of an entry, each with its process and its number.
+/// Returns the commands of an entry, each with its process and sequence number.
 pub(super) fn commands(entry: &Bytes) -> Vec<(Option<Process>, u64, Command<'_>)> {
     let Ok(entry) = revoq_rows::decode::<Entry<'_>>(entry) else { return Vec::new() };
     let mut all = Vec::new();

@@ -1,9 +1,11 @@
-//! Messages that outlive every broker node, in a world of their own.
+//! A separate simulation of the message log, whose messages must survive the loss of every broker node.
 //!
-//! `revoq_message_log` (`apply`, `query`, the leader's `Desk`, the broker node's `Line` and `Cursor`) and `revoq_lease` are the real ones.
-//! Around them stand a [`log`] whose leader changes, [`replica`]s, broker [`node`]s as simple as they can be, and [`client`]s. Broker
-//! nodes are killed and cut off, streams and connections break, replicas lag, certificates end. [`invariants`] hold what must be true
-//! against all that happens, one promise a file. In the end all trouble ends, and each kept session gets what waits for it.
+//! It runs the real `revoq_message_log` (`apply`, `query`, `LogLeader`, `CommandQueue`, `DeliveryCursor`) and
+//! `revoq_lease`. The [`log`] with its changing leader, the [`replica`]s, the minimal broker [`node`]s and
+//! the [`client`]s are simulated. Broker nodes are killed and partitioned, streams and connections break,
+//! replicas lag and certificates are revoked. [`invariants`] checks everything that happens, with one
+//! invariant per file. At the end of a run the disruptions stop, and each persistent session must receive its
+//! queued messages.
 //!
 //! ```text
 //! REVOQ_SEED=1234 cargo nextest run -p revoq-simulation messages::seeds::one_seed --no-capture

@@ -1,4 +1,4 @@
-//! The trouble that a world is in, and how it ends.
+//! Starts random disruptions and repairs them later.
 
 use super::client::Phase;
 use super::packet::{Place, Undo, What};
@@ -8,7 +8,7 @@ use super::world::World;
 use crate::clock::{MILLISECOND, SECOND, Time};
 
 impl World {
-    /// Something breaks.
+    /// Starts a random disruption and schedules the next one.
     pub(super) fn trouble(&mut self) {
         if self.stage.now >= self.stage.plan.trouble {
             return;
@@ -26,7 +26,7 @@ impl World {
             Havoc::Kill => self.kill(node),
             Havoc::Elect => self.change_leader(replica),
             Havoc::Restart => {
-                // Whoever leads begins anew in the same term.
+                // The leader restarts within the same term.
                 self.replicas[usize::from(self.log.leader)].depose(&mut self.stage);
             }
             Havoc::CutOff => {
@@ -47,7 +47,8 @@ impl World {
         }
     }
 
-    /// Mostly short, sometimes longer than it takes to count as lost.
+    /// Returns the duration of an outage. It is usually short, but sometimes long enough for a node to be
+    /// declared lost.
     fn long(&mut self) -> Time {
         let most = self.stage.chance.pick(&[300, 2_000, 2_000, 20_000]);
         self.stage.chance.between(1, most) * MILLISECOND
@@ -63,7 +64,7 @@ impl World {
         self.stage.after(time, What::Undo(Undo::Start(seat)));
     }
 
-    /// The one before hears of it soon or late.
+    /// Elects a leader. The previous leader finds out after a random delay.
     fn change_leader(&mut self, leader: u8) {
         self.stage.totals.elections += 1;
         let (seat, term) = (self.log.leader, self.log.term);
@@ -84,7 +85,7 @@ impl World {
         }
     }
 
-    /// A client's certificate ends; it has another, which it shows when it connects again.
+    /// Revokes a random client's certificate. The client presents a new one when it reconnects.
     fn renew(&mut self) {
         self.stage.totals.purged += 1;
         let at = self.stage.chance.index(self.clients.len());
@@ -100,7 +101,7 @@ impl World {
         }
     }
 
-    /// Whether every client is connected, and has nothing unacknowledged.
+    /// Returns whether every client is connected and has no unacknowledged messages.
     pub(super) fn is_quiet(&self) -> bool {
         self.clients.iter().all(|client| client.phase == Phase::Up && client.outbox.is_empty())
     }

@@ -1,9 +1,9 @@
-//! What travels between clients, broker nodes and replicas, and what happens without travelling.
+//! The packets between clients, broker nodes and replicas, and the events of the simulation.
 
 use revoq_message_log::query::{Page, Resumed};
 use revoq_message_log::{Position, Process};
 
-/// Who has connections.
+/// The address of a client, broker node or replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Place {
     Client(usize),
@@ -11,20 +11,21 @@ pub(super) enum Place {
     Replica(u8),
 }
 
-/// What a connection carries. The first end opened it.
+/// The data that a connection carries.
 #[derive(Clone, Debug)]
 pub(super) enum Load {
-    /// Between a broker node and the leader.
+    /// A frame between a broker node and the leader.
     Frame(Vec<u8>),
-    /// Between a client and its broker node.
+    /// An MQTT packet between a client and its broker node.
     Packet(Packet),
 }
 
-/// MQTT, as far as it matters here. Messages are named by the number of their [`Letter`](super::letter::Letter).
+/// The subset of MQTT that the simulation needs. A message is represented by the ID of its
+/// [`TestMessage`](super::test_message::TestMessage).
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Packet {
     Connect(Connect),
-    /// With the number of the session, which no real client sees.
+    /// Includes the session number, which a real client does not see.
     Connack {
         is_present: bool,
         session: Position,
@@ -56,13 +57,13 @@ pub(super) enum Packet {
 pub(super) struct Connect {
     pub(super) clean_start: bool,
     pub(super) expiry_s: u32,
-    /// Which of the client's certificates, one after the other.
+    /// The index of the certificate that the client presents.
     pub(super) credential: u8,
-    /// The letter to publish, and after how many seconds.
+    /// The will's message ID and its delay in seconds.
     pub(super) will: Option<(u64, u32)>,
 }
 
-/// What a broker node reads of the rows, at some replica.
+/// A broker node's read request, which any replica may serve.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     pub(super) node: u8,
@@ -70,35 +71,35 @@ pub(super) struct Reading {
     pub(super) link: u64,
     pub(super) client: usize,
     pub(super) session: Position,
-    /// A replica that stands before this does not answer.
+    /// A replica must have applied this position to serve the read.
     pub(super) least: Position,
     pub(super) wanted: Wanted,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wanted {
-    /// Whose the client id is.
+    /// The current holder of the client ID.
     Holder,
-    /// What the session needs to go on.
+    /// The state needed to resume the session.
     Resumed,
-    /// Messages after a position, so many at most.
+    /// Up to the given number of messages after a position.
     Page(Position, usize),
 }
 
 #[derive(Clone, Debug)]
 pub(super) enum Found {
-    /// The claim that stands.
+    /// The current claim on the client ID.
     Holder(Option<Position>),
     Resumed(Resumed),
     Page(Page),
-    /// The replica has not come far enough, or is not reached.
+    /// The replica is too far behind or unreachable.
     Nothing,
 }
 
-/// Something that happens.
+/// An event in the simulation's queue.
 #[derive(Clone, Debug)]
 pub(super) enum What {
-    /// A connection reaches its second end; a broker node says which process it is.
+    /// A connection reaches its accepting end. A broker node identifies its process.
     Opened {
         wire: u64,
         process: Option<Process>,
@@ -112,27 +113,27 @@ pub(super) enum What {
         wire: u64,
         to: usize,
     },
-    /// The same, as its end hears it.
+    /// A `Closed` event that the engine has resolved to an endpoint.
     Ended {
         wire: u64,
         place: Place,
     },
     /// The next entry is committed.
     Commit,
-    /// A replica applies what is committed.
+    /// A replica applies the committed entries.
     Apply(u8),
-    /// What a quorum says to a leader.
+    /// A quorum responds to a leader's request for a leadership proof.
     Proven {
         seat: u8,
         term: u64,
         commit: u64,
     },
-    /// A replica hears that another one leads.
+    /// A leader learns that it was deposed.
     Deposed {
         seat: u8,
         term: u64,
     },
-    /// The rest of what kept sessions want.
+    /// The leader announces the remaining filters of persistent sessions.
     Announce {
         seat: u8,
         term: u64,
@@ -142,7 +143,7 @@ pub(super) enum What {
     },
     Read(Reading),
     Found(Reading, Found),
-    /// A process looks after what time brings.
+    /// The periodic timer of a process fires.
     Duty {
         place: Place,
         life: u32,
@@ -151,7 +152,7 @@ pub(super) enum What {
     Undo(Undo),
 }
 
-/// How a trouble ends.
+/// The action that ends a disruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Undo {
     Start(u8),

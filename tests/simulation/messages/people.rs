@@ -1,4 +1,4 @@
-//! Who the clients are, and which of their certificates have ended.
+//! The identities of the clients, and the revocation state of their certificates.
 
 use revoq_message_log::{Client, Fingerprint};
 
@@ -6,27 +6,27 @@ use super::letter::TENANTS;
 
 const IDS: [&str; 3] = ["c0", "c1", "c2"];
 
-/// How a client is named. The tenants share all names.
+/// Returns a client's identity. Both tenants use the same client IDs.
 pub(super) fn name(client: usize) -> Client<'static> {
     Client { tenant: TENANTS[client % 2], device: "d", id: IDS[client / 2] }
 }
 
-/// Every second pair keeps no session.
+/// Returns whether a client uses a persistent session. The first two clients of each tenant do.
 pub(super) fn is_kept(client: usize) -> bool {
     client < 4
 }
 
-/// The certificates of a client, one after the other.
+/// Returns the fingerprint of the client's certificate with index `credential`.
 pub(super) fn fingerprint(client: usize, credential: u8) -> Fingerprint {
     let mut bytes = [0; 32];
     (bytes[0], bytes[1]) = (u8::try_from(client).expect("few clients"), credential);
     Fingerprint(bytes)
 }
 
-/// What the control plane has decided about certificates. A broker node knows it up to some revision.
+/// The certificates that the control plane has revoked. A broker node knows them up to some revision.
 #[derive(Debug, Default)]
 pub(super) struct Credentials {
-    /// With the revision that ended each; they are numbered from 1 on.
+    /// Each revoked certificate with the revision that revoked it. Revisions start at 1.
     pub(super) ended: Vec<(Fingerprint, u64)>,
 }
 
@@ -39,13 +39,13 @@ impl Credentials {
         self.ended.push((fingerprint, self.revision() + 1));
     }
 
-    /// Whether a certificate is good, as far as is known at a revision.
+    /// Returns whether a certificate is still valid at `revision`.
     pub(super) fn is_good(&self, fingerprint: Fingerprint, revision: u64) -> bool {
         !self.ended.iter().any(|(ended, at)| *ended == fingerprint && *at <= revision)
     }
 }
 
-/// Whether the permission for a will is removed after its client has connected.
+/// Returns whether the permission for a will is removed after its client has connected.
 pub(super) fn is_will_denied(letter: u64) -> bool {
     letter.is_multiple_of(5)
 }

@@ -1,28 +1,28 @@
-//! What the world of a seed is like.
+//! The random parameters of a run.
 
 use crate::chance::Chance;
 use crate::clock::{SECOND, Time};
 
-/// A kind of trouble.
+/// A kind of failure that the simulation inflicts on the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Havoc {
-    /// A broker node's process ends, and another begins later.
+    /// A broker process is killed, and a new one starts later.
     Kill,
-    /// Another replica leads.
+    /// A new leader is elected.
     Elect,
-    /// The leader loses what it has in memory.
+    /// The leader loses its in-memory state.
     Restart,
-    /// A broker node reaches no replica.
+    /// A broker node is isolated from every replica.
     CutOff,
-    /// A broker node does not reach one replica.
+    /// A broker node cannot reach one replica.
     LinkDown,
-    /// The stream between a broker node and the leader ends.
+    /// The stream between a broker node and the leader breaks.
     StreamBreak,
-    /// The connection of a client breaks.
+    /// A client's connection breaks.
     ClientBreak,
-    /// A replica applies nothing for a while.
+    /// A replica stops applying entries for a while.
     Lag,
-    /// A client's certificate ends, and it has another.
+    /// A client's certificate is revoked and replaced.
     Renew,
 }
 
@@ -43,28 +43,28 @@ pub(super) struct Plan {
     pub(super) nodes: u8,
     pub(super) replicas: u8,
     pub(super) clients: usize,
-    /// For how long there is trouble.
+    /// The length of the phase with disruptions.
     pub(super) trouble: Time,
-    /// A message takes so long at most, but for some.
+    /// The maximum network delay, except for the `slow_permille` share of messages.
     pub(super) delay_ms: u64,
     pub(super) slow_permille: u64,
     pub(super) lease_ms: u64,
-    /// Between two things that a client does, ms.
+    /// The typical interval between a client's actions.
     pub(super) think_ms: u64,
-    /// Between two troubles, ms.
+    /// The typical interval between disruptions.
     pub(super) calm_ms: u64,
     pub(super) havoc: Vec<Havoc>,
-    /// Messages that may wait by one filter. Most worlds have room for all.
+    /// The maximum number of queued messages per filter. Most runs never reach it.
     pub(super) queue_messages: u64,
-    /// Messages that a client takes at a time.
+    /// The clients' Receive Maximum.
     pub(super) receive_max: usize,
 }
 
-/// Room for all messages of a run.
+/// A queue limit that no run reaches.
 const PLENTY: u64 = 100_000;
 
 impl Plan {
-    /// Whether messages may make way for others.
+    /// Returns whether messages may be dropped from full queues.
     pub(super) fn has_full_queues(&self) -> bool {
         self.queue_messages < PLENTY
     }
@@ -75,7 +75,7 @@ impl Plan {
         if chance.percent(25) {
             havoc.truncate(2);
         }
-        // Some leases last longer than it takes to count as lost, and some nodes are cut off for that long.
+        // In some runs, both the lease and some outages last longer than it takes to declare a node lost.
         let is_long = chance.one_in(10);
         let trouble = if is_long { chance.between(20, 24) } else { chance.between(4, 14) };
         Plan {

@@ -1,12 +1,11 @@
-//! All trouble ends: then everything that waits must come.
+//! The final phase of a run: the disruptions stop and every queued message must be delivered.
 
 use super::world::{World, scene};
 use crate::clock::{MILLISECOND, SECOND, Time};
 use crate::invariants::Broken;
 
-/// How often it is looked at.
 const LOOK: Time = 100 * MILLISECOND;
-/// Beyond the time after which a broker node counts as lost.
+/// Longer than it takes to declare a broker node lost.
 const PATIENCE: Time = 30 * SECOND;
 
 impl World {
@@ -17,7 +16,7 @@ impl World {
         self.nodes.iter_mut().for_each(|node| node.start(&mut self.stage));
         self.replicas.iter_mut().for_each(|replica| replica.lags_until = 0);
         self.clients.iter_mut().for_each(|client| client.is_retired = true);
-        // SUBACK may wait for the lease of a process that has ended.
+        // A SUBACK may have to wait for the lease of an exited process to expire.
         let end = self.stage.now + PATIENCE + 2 * self.stage.plan.lease_ms * MILLISECOND;
         while let Some(lack) = self.lack() {
             if self.stage.now >= end {
@@ -34,7 +33,7 @@ impl World {
         if !self.is_quiet() {
             let clients: Vec<_> =
                 self.clients.iter().map(|client| (client.index, client.phase, client.outbox.len())).collect();
-            return Some(Broken { invariant: "recovered", how: format!("clients wait: {clients:?}") });
+            return Some(Broken { invariant: "recovered", how: format!("clients are stuck: {clients:?}") });
         }
         self.invariants.lacks(&scene(&self.stage, &self.log, &self.replicas, &self.nodes, &self.clients))
     }

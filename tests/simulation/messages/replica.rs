@@ -1,4 +1,5 @@
-//! A replica: its rows, and the desk while it leads. Stands for the driver in `control`.
+//! A simulated replica: its rows and, while it is the leader, its `LogLeader`. Models the message log's
+//! driver in control-plane/control.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use super::people;
 use super::stage::Stage;
 use crate::clock::{Clock, MILLISECOND, SECOND, Time};
 
-/// More than any run needs, but for the messages in a queue.
+/// Limits that no run reaches. The plan overrides `queue_messages`.
 const LIMITS: Limits = Limits {
     queue_messages: 0,
     queue_bytes: 100_000_000,
@@ -25,7 +26,7 @@ const LIMITS: Limits = Limits {
     sessions: 1_000,
 };
 
-/// How often the leader looks after what time brings.
+/// How often the leader runs its periodic maintenance.
 const CHORES: Time = 400 * MILLISECOND;
 
 #[derive(Debug)]
@@ -34,19 +35,19 @@ pub(super) struct Replica {
     pub(super) clock: Clock,
     pub(super) rows: MemoryStore,
     pub(super) applied: u64,
-    /// It applies nothing until then.
+    /// The replica applies no entries before this time.
     pub(super) lags_until: Time,
     pub(super) leading: Option<Leading>,
 }
 
-/// What a replica has while it takes itself for the leader.
+/// The state of a replica that believes it is the leader.
 #[derive(Debug)]
 pub(super) struct Leading {
     pub(super) term: u64,
     desk: Desk,
-    /// The connection of each node.
+    /// The connection of each broker node.
     wires: BTreeMap<u64, u64>,
-    /// When it last looked after what time brings.
+    /// When the periodic maintenance last ran.
     chores: Time,
     purged: usize,
 }
@@ -56,7 +57,8 @@ impl Replica {
         Replica { seat, clock, rows: MemoryStore::new(), applied: 0, lags_until: 0, leading: None }
     }
 
-    /// It leads, once it has everything that earlier leaders committed, and what it has proposed itself before it lost its memory.
+    /// Starts to act as leader if this replica was elected. It must first apply all entries of earlier
+    /// leaders, and its own entries from before a restart.
     pub(super) fn lead(&mut self, stage: &mut Stage, log: &Log) {
         let leads = self.leading.as_ref().is_some_and(|leading| leading.term == log.term);
         let is_ready = log.ends_at(self.applied) || stage.has(Fault::LeadsTooEarly);
@@ -71,19 +73,19 @@ impl Replica {
             Some(Leading { term: log.term, desk, wires: BTreeMap::new(), chores: stage.now, purged: 0 });
     }
 
-    /// It hears that it does not lead any more.
+    /// Gives up leadership and closes the nodes' streams.
     pub(super) fn depose(&mut self, stage: &mut Stage) {
         for wire in self.leading.take().into_iter().flat_map(|leading| leading.wires.into_values()) {
             stage.hang_up(wire, 1);
         }
     }
 
-    /// Applies everything that is committed.
+    /// Applies all committed entries, unless the replica is lagging.
     pub(super) fn apply(&mut self, stage: &mut Stage, log: &Log) {
         while self.applied < log.committed() && stage.now >= self.lags_until {
             let next = &log.entries[usize::try_from(self.applied).expect("few entries")];
             if stage.has(Fault::WriteSkipped) && self.seat == 1 {
-                // The numbers of processes, which no reader asks for.
+                // Skip the processes' sequence numbers, which no reader queries.
                 let is_number =
                     |write: &&Write| matches!(write, Write::Put(key, _) if key.starts_with(b"\0N"));
                 let others = next.applied.writes.iter().filter(|write| !is_number(write));
@@ -100,7 +102,7 @@ impl Replica {
                 }
             }
         }
-        // So that it has something to lack.
+        // Make followers lag, so that a new leader has unapplied entries.
         let is_troubled = stage.now < stage.plan.trouble && stage.now >= self.lags_until;
         if stage.has(Fault::LeadsTooEarly) && self.leading.is_none() && is_troubled {
             self.lags_until = stage.now + SECOND;
@@ -108,7 +110,7 @@ impl Replica {
         self.lead(stage, log);
     }
 
-    /// A broker node opens its stream.
+    /// Accepts a broker node's stream.
     pub(super) fn open(&mut self, stage: &mut Stage, wire: u64, process: Process) {
         let now = self.clock.moment(stage.now);
         let Some(leading) = &mut self.leading else { return stage.hang_up(wire, 1) };
@@ -135,7 +137,7 @@ impl Replica {
         }
     }
 
-    /// What a quorum said.
+    /// Handles the quorum's response to a request for a leadership proof.
     pub(super) fn prove(&mut self, stage: &mut Stage, log: &Log, term: u64, commit: u64) {
         let now = self.clock.moment(stage.now);
         let is_true = (log.leader, log.term) == (self.seat, term);
@@ -144,7 +146,7 @@ impl Replica {
         leading.desk.handle_nodes(now, nodes(stage));
     }
 
-    /// The rest of what kept sessions want.
+    /// Announces the remaining filters of persistent sessions.
     pub(super) fn announce(&mut self, term: u64, to: &Output, index: u64, filters: &[(String, String)]) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else { return };
         if let Output::Announce(node) = to {
@@ -152,7 +154,7 @@ impl Replica {
         }
     }
 
-    /// What time brings.
+    /// Runs the leader's timeouts and periodic maintenance.
     pub(super) fn look(&mut self, stage: &mut Stage) {
         let now = self.clock.moment(stage.now);
         let Some(leading) = &mut self.leading else { return };
@@ -161,7 +163,7 @@ impl Replica {
             return;
         }
         leading.chores = stage.now;
-        let holders = query::processes(&self.rows).expect("rows in memory are read");
+        let holders = query::processes(&self.rows).expect("in-memory reads cannot fail");
         if stage.has(Fault::LostTooSoon) {
             holders.iter().for_each(|holder| leading.desk.command(&Command::Lost(*holder)));
         }
@@ -174,13 +176,13 @@ impl Replica {
         }
         leading.purged = stage.credentials.ended.len();
         for tenant in super::letter::TENANTS {
-            for (filter, until) in query::lingering(&self.rows, tenant).expect("rows in memory are read") {
+            for (filter, until) in query::lingering(&self.rows, tenant).expect("in-memory reads cannot fail") {
                 leading.desk.command(&Command::Sweep(Sweep { tenant, filter, until }));
             }
         }
     }
 
-    /// Does what the desk says.
+    /// Performs the actions that the `LogLeader` requests.
     pub(super) fn drain(&mut self, stage: &mut Stage, log: &mut Log) {
         let ahead = if stage.has(Fault::ClockAhead) && self.seat == 1 { 7_200_000 } else { 0 };
         let unix_ms = self.clock.wall(stage.now).0 + ahead;
@@ -214,7 +216,7 @@ impl Replica {
         }
     }
 
-    /// Reads what a broker node asks for.
+    /// Serves a broker node's read request.
     pub(super) fn read(&self, stage: &Stage, reading: &Reading) -> Found {
         if self.applied < reading.least.index() && !stage.has(Fault::ReadTooEarly) {
             return Found::Nothing;
@@ -223,28 +225,29 @@ impl Replica {
         let tenant = client.tenant;
         match reading.wanted {
             Wanted::Holder => {
-                let stored = query::session(&self.rows, &client).expect("rows in memory are read");
+                let stored = query::session(&self.rows, &client).expect("in-memory reads cannot fail");
                 Found::Holder(stored.map(|stored| stored.claim))
             }
             Wanted::Resumed => {
-                Found::Resumed(query::resumed(&self.rows, tenant, session).expect("rows in memory are read"))
+                Found::Resumed(query::resumed(&self.rows, tenant, session).expect("in-memory reads cannot fail"))
             }
             Wanted::Page(after, messages) => {
                 let page =
                     query::page(&self.rows, (tenant, session), after, self.applied, (messages, 100_000));
-                Found::Page(page.expect("rows in memory are read"))
+                Found::Page(page.expect("in-memory reads cannot fail"))
             }
         }
     }
 }
 
-/// The cluster is upgraded a quarter into the trouble. A decision is repeated until it is applied here.
+/// Decides the pending wills, and repeats each decision until this replica has applied it. The cluster is
+/// upgraded to authorize wills a quarter of the way through the disruption phase.
 fn authorize_wills(stage: &Stage, rows: &MemoryStore, desk: &mut Desk) {
-    let is_enabled = query::is_enabled(rows, Rule::AuthorizeWills).expect("rows in memory are read");
+    let is_enabled = query::is_enabled(rows, Rule::AuthorizeWills).expect("in-memory reads cannot fail");
     if !is_enabled && stage.now >= stage.plan.trouble / 4 {
         desk.command(&Command::Enable(Rule::AuthorizeWills));
     }
-    let pending = query::pending_wills(rows, Position::START).expect("rows in memory are read");
+    let pending = query::pending_wills(rows, Position::START).expect("in-memory reads cannot fail");
     let decide = |will: &query::PendingWill| {
         let is_denied = people::is_will_denied(super::letter::number_in(&will.message));
         WillDecision { will: will.position, is_authorized: !is_denied || stage.has(Fault::WillsUnchecked) }
@@ -262,15 +265,15 @@ fn names(filters: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
     filters.iter().map(|(tenant, filter)| (tenant.as_str(), filter.as_str()))
 }
 
-/// Tenants, and what their kept sessions want.
+/// Returns the filters of all persistent sessions, each with its tenant.
 pub(super) fn filters(rows: &MemoryStore) -> Vec<(String, String)> {
     let mut filters = Vec::new();
-    for tenant in query::tenants(rows).expect("rows in memory are read") {
+    for tenant in query::tenants(rows).expect("in-memory reads cannot fail") {
         let each = |filter: &TopicFilter| {
             filters.push((tenant.clone(), String::from_utf8_lossy(filter.as_bytes()).into_owned()));
             true
         };
-        query::filters(rows, &tenant, each).expect("rows in memory are read");
+        query::filters(rows, &tenant, each).expect("in-memory reads cannot fail");
     }
     filters
 }

@@ -1,4 +1,4 @@
-//! Many seeds, one after the other.
+//! Runs the simulation over many seeds.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -6,32 +6,33 @@ use std::time::Instant;
 use super::totals::Totals;
 use super::world::{Report, run};
 
-/// Seeds of each half.
+/// The number of seeds in each of the two halves.
 const SEEDS: u64 = 80;
 const SEEDS_LONG: u64 = 10_000;
 
-/// Lines of a trace that are printed.
+/// The number of trace lines to print.
 const LINES: usize = 80;
 
-/// Runs a seed again, and says how it went wrong.
+/// Reruns a failed seed with tracing, prints the trace and panics with the violation.
 fn fail(seed: u64) -> ! {
     let Report { totals, broken, lines, .. } = run(seed, None, true);
     print(&lines);
-    let broken = broken.expect("the same seed takes the same steps");
+    let broken = broken.expect("the rerun fails like the first run");
     panic!(
-        "seed {seed}, step {}: {broken}\nrun it alone with REVOQ_SEED={seed} and the test one_seed",
+        "seed {seed}, step {}: {broken}\nto reproduce it, run the test one_seed with REVOQ_SEED={seed}",
         totals.steps
     );
 }
 
-/// The end of a trace; all of it that was kept, for who asked for one seed.
+/// Prints the end of a trace, or all retained lines if `REVOQ_SEED` is set.
 fn print(lines: &[String]) {
     let all = std::env::var_os("REVOQ_SEED").is_some();
     let skip = if all { 0 } else { lines.len().saturating_sub(LINES) };
     lines.iter().skip(skip).for_each(|line| println!("{line}"));
 }
 
-/// Runs half of the seeds: no promise is broken, and every kind of thing has happened.
+/// Runs half of the seeds. Asserts that no invariant is violated and that every counted kind of event
+/// happens.
 fn sweep(half: u64) {
     let seeds = if std::env::var_os("REVOQ_LONG").is_some() { SEEDS_LONG } else { SEEDS };
     let (begun, mut totals) = (Instant::now(), Totals::default());
@@ -44,20 +45,20 @@ fn sweep(half: u64) {
     }
     println!("{seeds} seeds in {:.1} s: {totals}", begun.elapsed().as_secs_f64());
     let text = totals.to_string();
-    assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "something never happened: {text}");
+    assert!(!text.split(", ").any(|part| part.starts_with("0 ")), "an event count is zero: {text}");
 }
 
 #[test]
-fn the_first_half_of_the_seeds_breaks_no_promise() {
+fn the_first_half_of_the_seeds_violates_no_invariant() {
     sweep(0);
 }
 
 #[test]
-fn the_second_half_of_the_seeds_breaks_no_promise() {
+fn the_second_half_of_the_seeds_violates_no_invariant() {
     sweep(1);
 }
 
-/// The one of `REVOQ_SEED`, with the end of its trace.
+/// Runs the seed in `REVOQ_SEED` (1 by default) and prints its trace.
 #[test]
 fn one_seed() {
     let seed = std::env::var("REVOQ_SEED").ok().map(|seed| seed.parse().expect("REVOQ_SEED is a number"));
@@ -78,5 +79,5 @@ fn the_same_seed_takes_the_same_steps() {
         assert_eq!((one.hash, one.totals), (other.hash, other.totals), "seed {seed}");
         hashes.insert(one.hash);
     }
-    assert_eq!(hashes.len(), 10, "another seed takes other steps");
+    assert_eq!(hashes.len(), 10, "different seeds must take different steps");
 }

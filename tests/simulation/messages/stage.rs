@@ -1,4 +1,4 @@
-//! Time, what happens next, and the network.
+//! The discrete-event engine: time, the event queue and the network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::chance::Chance;
 use crate::clock::{MILLISECOND, SECOND, Time};
 use crate::trace::Trace;
 
-/// What all share. Processes reach each other by it alone.
+/// The state that all processes share. Processes communicate only through it.
 #[derive(Debug)]
 pub(super) struct Stage {
     pub(super) now: Time,
@@ -30,20 +30,20 @@ pub(super) struct Stage {
     queue: BTreeMap<(Time, u64), What>,
     names: u64,
     wires: BTreeMap<u64, Wire>,
-    /// Nothing passes between these.
+    /// Pairs of endpoints that cannot reach each other.
     cut: BTreeSet<(Place, Place)>,
     down: BTreeSet<Place>,
 }
 
-/// A connection: what is said on it arrives in order, until it breaks.
+/// A connection that delivers data in order until it breaks. End 0 opened it.
 #[derive(Debug)]
 struct Wire {
     ends: [Place; 2],
-    /// When the last of what each end said arrives.
+    /// For each end, the arrival time of the last data that it sent.
     last: [Time; 2],
-    /// The end still has it.
+    /// For each end, whether it still has the connection open.
     is_open: [bool; 2],
-    /// What this end says does not arrive any more.
+    /// For each end, whether the data that it sends is lost.
     is_lost: [bool; 2],
 }
 
@@ -69,7 +69,7 @@ impl Stage {
         }
     }
 
-    /// Is this what is deliberately wrong in this run?
+    /// Returns whether `fault` is injected in this run.
     pub(super) fn has(&self, fault: Fault) -> bool {
         self.fault == Some(fault)
     }
@@ -79,17 +79,17 @@ impl Stage {
         self.facts.push(fact);
     }
 
-    /// A client writes a letter.
+    /// Registers a client's message and returns its ID.
     pub(super) fn write(&mut self, letter: Letter) -> u64 {
         self.letters.push(letter);
         self.letters.len() as u64 - 1
     }
 
     pub(super) fn letter(&self, number: u64) -> Letter {
-        self.letters[usize::try_from(number).expect("few letters")]
+        self.letters[usize::try_from(number).expect("few messages")]
     }
 
-    /// A broker node asks some replica.
+    /// Sends a broker node's read request to a random replica.
     pub(super) fn read(&mut self, reading: Reading) {
         let delay = self.delay();
         self.after(delay, What::Read(reading));
@@ -109,13 +109,13 @@ impl Stage {
         self.at(self.now + delay, what);
     }
 
-    /// What a message takes, once in a while long.
+    /// Returns a random network delay, which is occasionally long.
     pub(super) fn delay(&mut self) -> Time {
         let most = if self.chance.below(1_000) < self.plan.slow_permille { 300 } else { self.plan.delay_ms };
         self.chance.between(50, most * MILLISECOND)
     }
 
-    /// The next thing that happens until `end`.
+    /// Advances time to the next event and returns it. Returns `None` if no event is due by `end`.
     pub(super) fn next(&mut self, end: Time) -> Option<What> {
         loop {
             let Some(next) = self.queue.first_entry().filter(|next| next.key().0 <= end) else {
@@ -135,7 +135,7 @@ impl Stage {
         }
     }
 
-    /// What was sent arrives, or it does not.
+    /// Returns the event to deliver, or `None` if the network drops it.
     fn pass(&mut self, what: What) -> Option<What> {
         let (wire, to) = match what {
             What::Opened { wire, .. } => (wire, 1),
@@ -154,7 +154,7 @@ impl Stage {
         Some(what)
     }
 
-    /// An end hears that its connection is closed, if it has not closed it itself.
+    /// Marks one end of a connection as closed. Returns whether it was still open and must be notified.
     fn closes(&mut self, wire: u64, to: usize) -> bool {
         let Some(known) = self.wires.get_mut(&wire) else { return false };
         let was_open = std::mem::replace(&mut known.is_open[to], false);
@@ -164,7 +164,8 @@ impl Stage {
         was_open
     }
 
-    /// Opens a connection. `None` is heard of it where nobody listens but that it is closed.
+    /// Opens a connection and returns its ID. If the target is down, the caller only sees the connection
+    /// close.
     pub(super) fn open(&mut self, from: Place, to: Place, process: Option<Process>) -> u64 {
         let wire = self.name();
         self.wires.insert(
@@ -176,25 +177,25 @@ impl Stage {
                 is_lost: [false; 2],
             },
         );
-        // Once in a while whoever opens it has ended before it is open.
+        // Occasionally delay the open, so that the caller may exit before it completes.
         let late = if self.chance.one_in(50) { self.chance.between(0, SECOND) } else { 0 };
         let delay = self.delay() + late;
         if self.down.contains(&to) {
             self.after(delay, What::Closed { wire, to: 0 });
         } else {
             let at = self.now + delay;
-            self.wires.get_mut(&wire).expect("it was just put there").last[0] = at;
+            self.wires.get_mut(&wire).expect("inserted above").last[0] = at;
             self.at(at, What::Opened { wire, process });
         }
         wire
     }
 
-    /// Who has an end of a connection.
+    /// Returns the endpoint at one end of a connection.
     pub(super) fn end(&self, wire: u64, end: usize) -> Option<Place> {
         self.wires.get(&wire).map(|wire| wire.ends[end])
     }
 
-    /// The first or the second end says something.
+    /// Sends data from end `from` (0 or 1) of a connection.
     pub(super) fn say(&mut self, wire: u64, from: usize, load: Load) {
         let delay = self.delay();
         let Some(known) = self.wires.get_mut(&wire).filter(|known| known.is_open[from]) else { return };
@@ -203,7 +204,7 @@ impl Stage {
         self.at(at, What::Arrived { wire, to: 1 - from, load });
     }
 
-    /// One end closes: the other hears of it after all that was said.
+    /// Closes one end. The other end is notified after all earlier data.
     pub(super) fn hang_up(&mut self, wire: u64, from: usize) {
         let delay = self.delay();
         let Some(known) = self.wires.get_mut(&wire) else { return };
@@ -215,7 +216,7 @@ impl Stage {
         self.at(at, What::Closed { wire, to: 1 - from });
     }
 
-    /// Nothing passes any more, and each end hears of it when it hears of it.
+    /// Breaks a connection. Each end notices after its own random delay.
     pub(super) fn break_wire(&mut self, wire: u64) {
         let times = [(); 2].map(|()| self.chance.between(MILLISECOND, 2 * SECOND));
         let Some(known) = self.wires.get_mut(&wire) else { return };
@@ -225,7 +226,7 @@ impl Stage {
         }
     }
 
-    /// Any connection between such places.
+    /// Returns a random connection whose endpoints satisfy the predicate.
     pub(super) fn any_wire(&mut self, is_meant: impl Fn(&[Place; 2]) -> bool) -> Option<u64> {
         let wires: Vec<u64> =
             self.wires.iter().filter(|(_, wire)| is_meant(&wire.ends)).map(|(name, _)| *name).collect();
@@ -245,12 +246,12 @@ impl Stage {
         self.cut.clear();
     }
 
-    /// A process begins.
+    /// Marks a process as running.
     pub(super) fn start(&mut self, place: Place) {
         self.down.remove(&place);
     }
 
-    /// A process ends, and the other ends of its connections hear of it, soon or late.
+    /// Stops a process. The other ends of its connections notice after a delay.
     pub(super) fn stop(&mut self, place: Place) {
         self.down.insert(place);
         let is_silent = self.chance.percent(30);

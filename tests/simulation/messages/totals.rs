@@ -1,4 +1,4 @@
-//! What runs came to, in numbers.
+//! Event counters for simulation runs.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -14,7 +14,7 @@ totals! {
     delivered: "delivered",
     subscribed: "subscriptions",
     wills: "wills",
-    purged: "credentials ended",
+    purged: "credentials revoked",
     elections: "leader changes",
     kills: "broker nodes killed",
     cuts: "links cut",

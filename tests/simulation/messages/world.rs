@@ -1,4 +1,4 @@
-//! The world of one seed.
+//! The simulated cluster of one run.
 
 use super::client::Client;
 use super::fact::Fact;
@@ -14,11 +14,11 @@ use crate::clock::{Clock, MILLISECOND, SECOND, Time};
 use crate::invariants::Broken;
 use crate::plan::Plan;
 
-/// How often the world is looked at as a whole.
+/// The interval between checks of the whole cluster.
 const SURVEY: Time = 500 * MILLISECOND;
-/// How often a replica looks after what time brings.
+/// The interval of a replica's periodic timer.
 const LOOK: Time = 20 * MILLISECOND;
-/// Unix time at the beginning, ms.
+/// The Unix time at the start of the run, in milliseconds.
 const START: u64 = 1_700_000_000_000;
 
 #[derive(Debug)]
@@ -29,22 +29,22 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) clients: Vec<Client>,
     pub(super) invariants: Invariants,
-    /// The last entry that the invariants have seen.
+    /// The index of the last entry that the invariants have checked.
     shown: usize,
     surveyed: Time,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Report {
     pub(super) hash: u64,
     pub(super) totals: Totals,
     pub(super) broken: Option<Broken>,
-    /// The last lines of the trace, where they were asked for.
+    /// The last lines of the trace. Empty unless the run was verbose.
     pub(super) lines: Vec<String>,
 }
 
-/// Runs a seed to its end.
+/// Runs one seed to completion.
 pub(super) fn run(seed: u64, fault: Option<Fault>, is_verbose: bool) -> Report {
     let mut world = World::new(seed, fault, is_verbose);
     let broken = world.live().err();
@@ -58,7 +58,7 @@ fn clock(stage: &mut Stage) -> Clock {
     let rate = Plan::rate(&mut stage.chance);
     let boot = stage.chance.between(0, 1_000 * SECOND);
     let unix_ms = START + stage.chance.below(100);
-    let ahead = i64::try_from(unix_ms).expect("small") - i64::try_from(boot / MILLISECOND).expect("small");
+    let ahead = i64::try_from(unix_ms).expect("the value is small") - i64::try_from(boot / MILLISECOND).expect("the value is small");
     Clock::new(boot, rate, ahead)
 }
 
@@ -113,12 +113,12 @@ impl World {
         Ok(())
     }
 
-    /// Who may have something to say after it.
+    /// Handles an event, and returns the process that may now have output to send.
     fn dispatch(&mut self, next: What) -> Option<Place> {
         match next {
             What::Opened { wire, process } => self.opened(wire, process),
             What::Arrived { wire, to, load } => self.arrived(wire, to, load),
-            What::Closed { .. } => unreachable!("the stage says whose end it is"),
+            What::Closed { .. } => unreachable!("the engine converts Closed to Ended"),
             What::Ended { wire, place } => self.ended(wire, place),
             What::Commit => {
                 if self.log.commit_next() {
@@ -189,18 +189,18 @@ impl World {
                 self.nodes[usize::from(seat)].hear(stage, wire, &frame);
             }
             (Place::Node(seat), Load::Packet(packet)) => {
-                let Place::Client(client) = from else { unreachable!("clients send packets") };
+                let Place::Client(client) = from else { unreachable!("only clients send packets") };
                 self.nodes[usize::from(seat)].receive(stage, wire, client, packet);
             }
             (Place::Client(client), Load::Packet(packet)) => {
                 self.clients[client].receive(stage, wire, packet);
             }
-            (place, load) => unreachable!("{place:?} is not sent {load:?}"),
+            (place, load) => unreachable!("unexpected payload for {place:?}: {load:?}"),
         }
         Some(place)
     }
 
-    /// A connection is closed, as one end hears.
+    /// Notifies one end that its connection has closed.
     fn ended(&mut self, wire: u64, place: Place) -> Option<Place> {
         match place {
             Place::Replica(seat) => self.replicas[usize::from(seat)].close(&mut self.stage, wire),
@@ -229,7 +229,7 @@ impl World {
         Some(place)
     }
 
-    /// The leader applies what is committed soon, the others later.
+    /// Schedules each replica to apply the committed entries. The leader tends to do so first.
     fn apply_later(&mut self) {
         for seat in 0..self.stage.plan.replicas {
             let most = if seat == self.log.leader { MILLISECOND } else { 8 * MILLISECOND };
@@ -238,7 +238,7 @@ impl World {
         }
     }
 
-    /// Shows what happened to every invariant.
+    /// Passes the new log entries and observations to every invariant.
     fn judge(&mut self) -> Result<(), Broken> {
         let mut facts = Vec::new();
         while self.shown < self.log.entries.len() {

@@ -1,24 +1,24 @@
-//! A digest of rows, kept up to date write by write from what the store then holds.
+//! An incrementally maintained digest of a store's rows.
 
 use revoq_rows::Reader as _;
 use revoq_rows::{MemoryStore, Write};
 
-/// A sum over all rows, so that their order does not matter and each can be taken out again.
+/// The sum of the hashes of all rows. It is independent of order, and a row can be subtracted again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Digest(u128);
 
 impl Digest {
-    /// Of all rows.
+    /// Computes the digest of a whole store.
     pub(crate) fn of(store: &MemoryStore) -> Digest {
         Digest(store.rows().fold(0, |sum, (key, value)| sum.wrapping_add(row(key, value))))
     }
 
-    /// Carries out writes, and follows what they did to the rows.
+    /// Commits writes to the store and updates the digest from the resulting rows.
     pub(crate) fn write(&mut self, store: &mut MemoryStore, writes: &[Write]) {
         let sum = |store: &MemoryStore| {
             let rows = writes.iter().filter_map(|write| {
                 let (Write::Put(key, _) | Write::Delete(key) | Write::DeleteOnce(key)) = write;
-                store.get(key).expect("memory can be read").map(|value| row(key, &value))
+                store.get(key).expect("in-memory reads cannot fail").map(|value| row(key, &value))
             });
             rows.fold(0, u128::wrapping_add)
         };
@@ -27,7 +27,7 @@ impl Digest {
         self.0 = self.0.wrapping_sub(before).wrapping_add(sum(store));
     }
 
-    /// The lower half, for traces.
+    /// Returns the low 64 bits, for traces.
     pub(crate) fn short(self) -> u64 {
         u64::try_from(self.0 & u128::from(u64::MAX)).expect("64 bits")
     }
@@ -38,7 +38,7 @@ fn row(key: &[u8], value: &[u8]) -> u128 {
     u128::from(one) << 64 | u128::from(other)
 }
 
-/// FNV-1a with a length in between, so that no part of the key can pass for a part of the value.
+/// FNV-1a. The key's length is hashed too, so that the boundary between key and value is unambiguous.
 fn hash(start: u8, key: &[u8], value: &[u8]) -> u64 {
     let length = (key.len() as u64).to_be_bytes();
     let bytes = [start].into_iter().chain(length).chain(key.iter().copied()).chain(value.iter().copied());
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn it_follows_the_rows_whatever_led_to_them() {
+    fn digest_depends_only_on_the_final_rows() {
         let (mut store, mut digest) = (MemoryStore::new(), Digest::default());
         digest.write(&mut store, &[put("a", "1"), put("b", "2"), put("ab", "")]);
         digest

@@ -1,5 +1,5 @@
-//! What administrators asked for, and what they were told. An outcome that is unknown stays so: it is neither done nor
-//! not done, and no invariant may take it for either.
+//! The operations that administrators requested, and the outcomes that they observed. An unknown outcome
+//! stays unknown: no invariant may treat it as a success or as a failure.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -8,28 +8,27 @@ use revoq_credentials::{Operation, Outcome};
 
 use super::Fact;
 
-/// What an administrator knows of a change.
+/// The outcome of an operation, as observed by the administrator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
-    /// It happened.
+    /// The operation succeeded.
     Done(Outcome),
-    /// It was refused by the state at this index: it changed nothing and left a trace.
+    /// The state machine rejected the operation at this index. It changed nothing but has an audit entry.
     Refused { index: u64 },
-    /// Nothing happened, and nothing will.
+    /// The operation had no effect and never will.
     NotDone,
-    /// It may have happened, or may yet.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
-/// A change that was asked for.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     pub(crate) what: Rc<Operation>,
-    /// `None` while it is under way.
+    /// `None` while the operation is in flight.
     pub(crate) known: Option<Known>,
 }
 
-/// Everything that was asked for, by its number.
+/// All requested operations, by operation ID.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     asked: BTreeMap<u64, Asked>,
@@ -55,12 +54,13 @@ impl History {
     }
 }
 
-/// In the name of whom a change is asked for: its number is in it, so that it is found again in the log.
+/// Returns the actor name for an operation. It includes the operation ID, so that the operation can be found
+/// in the log.
 pub(crate) fn actor(of: &str, operation: u64) -> Rc<str> {
     format!("{of}/{operation}").into()
 }
 
-/// The number in an actor's name.
+/// Extracts the operation ID from an actor name.
 pub(super) fn number(actor: &str) -> Option<u64> {
     actor.rsplit_once('/')?.1.parse().ok()
 }

@@ -1,5 +1,5 @@
-//! Who sees everything: what is committed, what administrators were told, and what happened where. It tells nobody in
-//! the world anything.
+//! The test oracle. It records the committed log, the outcomes that administrators observed and the events in
+//! every process. The simulated processes cannot read it.
 
 mod digest;
 mod history;
@@ -20,45 +20,44 @@ use crate::engine::Engine;
 use crate::raft::{Entry, Position};
 use crate::replica::Replica;
 
-/// Something that happened.
+/// An event that is reported to the oracle and the invariants.
 #[derive(Clone, Debug)]
 pub(crate) enum Fact {
-    /// A leader takes an entry for committed.
+    /// A leader considers an entry committed.
     Committed { index: u64, entry: Entry },
-    /// A replica's state stands here.
+    /// A replica's state machine has reached this position.
     Applied { replica: u8, at: Position, digest: Digest },
-    /// An administrator asks for a change.
+    /// An administrator requested an operation.
     Invoked { operation: u64, what: Rc<Operation> },
-    /// What it was told.
+    /// An administrator observed the outcome of an operation.
     Answered { operation: u64, known: Known },
-    /// A broker's process begins.
+    /// A broker process started.
     Began { broker: u8 },
-    /// From here on a broker judges by this view.
+    /// A broker now authorizes clients against this view.
     Viewed { broker: u8, view: View, seen: Seen },
-    /// A broker's view is fresh for so long from the moment at which it asked; true time.
+    /// A broker received a lease of `lease_ms`, which it requested at the true time `asked`.
     Granted { broker: u8, asked: Time, lease_ms: u64 },
-    /// A client is let in.
+    /// A broker accepted a client.
     Admitted { broker: u8, number: u64 },
-    /// A packet passes.
+    /// A packet passed a connection's gate.
     Passed { broker: u8, number: u64, principal: Principal, direction: Direction },
-    /// A broker looked at its lease.
+    /// A broker checked its lease on a timer.
     Ticked { broker: u8 },
-    /// A leader says that a fence is complete.
+    /// A leader reported a fence as complete.
     Fence { revision: u64, lines: Rc<[NodeStanding]> },
 }
 
-/// What brought a view to where it is.
+/// The update that produced a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
-    /// Events of these revisions.
+    /// Events with these revisions.
     Events(Vec<u64>),
-    /// A snapshot of the view's revision.
+    /// A snapshot at the view's revision.
     Snapshot,
-    /// The word that nothing of concern happened up to the view's revision.
+    /// A progress message, which states that there are no further events up to the view's revision.
     Progress,
 }
 
-/// Which way a packet passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     /// From a client.
@@ -67,7 +66,7 @@ pub(crate) enum Direction {
     Out,
 }
 
-/// The world as it is when something happened.
+/// The state of the whole simulation, as the invariants see it.
 #[derive(Clone, Copy)]
 pub(crate) struct Scene<'a> {
     pub(crate) now: Time,
@@ -83,7 +82,7 @@ impl Scene<'_> {
         &self.brokers[usize::from(seat)]
     }
 
-    /// The broker whose process is the one of this node now.
+    /// Returns the running broker process of `node`, if there is one.
     pub(crate) fn process_of(&self, node: u64) -> Option<&Broker> {
         let alive = |broker: &&Broker| broker.node == node && self.engine.alive(broker.address()).is_some();
         self.brokers.iter().find(alive)

@@ -1,4 +1,4 @@
-//! What is committed, revision by revision: the state, the view and the settings that follow from it.
+//! The reference model: the state, view and settings that the committed log produces at each revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -14,38 +14,38 @@ use crate::fault::Fault;
 use crate::raft::{Entry, Payload};
 use crate::replica::{Answered, Image, Machine};
 
-/// A leaf's owner: a leaf that is registered anew may belong to another device.
+/// The owner of each leaf certificate. A certificate that is registered again may belong to another device.
 type Owners = BTreeMap<Fingerprint, (TenantName, DeviceName)>;
 
-/// One entry of the log, and what it came to.
+/// A committed log entry and the state that results from it.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     pub(crate) entry: Option<Entry>,
-    /// The number of the change, if an administrator asked for it.
+    /// The operation ID, if an administrator requested the change.
     pub(crate) operation: Option<u64>,
     pub(crate) answer: Option<Answered>,
     pub(crate) has_event: bool,
     pub(crate) digest: Digest,
     pub(crate) view: View,
-    /// Broker nodes that have a row.
+    /// The registered broker nodes.
     pub(crate) nodes: Rc<BTreeSet<u64>>,
     owners: Rc<Owners>,
 }
 
-/// All that is committed.
+/// The committed log and the correct state at each revision.
 #[derive(Debug)]
 pub(crate) struct Truth {
     machine: Machine,
     first: u64,
     changes: Vec<Change>,
-    /// Certificates that no authority vouches for, registered or not.
+    /// All certificates without an authority, whether or not they are still registered.
     leaves: BTreeSet<Fingerprint>,
 }
 
 impl Truth {
-    /// From the state that the world begins with.
+    /// Creates the model from the initial state of the run.
     pub(crate) fn new(image: &Rc<Image>, leaves: BTreeSet<Fingerprint>, fault: Option<Fault>) -> Truth {
-        // A fault that is the same on every replica is the truth's too.
+        // A fault that affects every replica identically must affect the reference model too.
         let fault = fault.filter(|fault| *fault == Fault::AuditGap);
         let machine = Machine::new(image, 1, 1, fault);
         let index = machine.at.index;
@@ -65,7 +65,7 @@ impl Truth {
         truth
     }
 
-    /// The index of the last entry.
+    /// Returns the index of the last entry.
     pub(crate) fn last(&self) -> u64 {
         self.first + self.changes.len() as u64 - 1
     }
@@ -78,26 +78,27 @@ impl Truth {
         self.changes.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
-    /// The last revision up to `index` that has an event.
+    /// Returns the last revision up to `index` that has an event.
     pub(crate) fn last_event(&self, index: u64) -> u64 {
         let mut upto = (self.first..=index).rev();
         upto.find(|index| self.at(*index).is_some_and(|change| change.has_event)).unwrap_or(self.first)
     }
 
     pub(crate) fn latest(&self) -> &Change {
-        self.changes.last().expect("there is a beginning")
+        self.changes.last().expect("the initial state is always present")
     }
 
     pub(crate) fn machine(&self) -> &Machine {
         &self.machine
     }
 
-    /// The changes after the beginning, with their indices.
+    /// Returns the revisions after the initial state, with their indices.
     pub(crate) fn changes(&self) -> impl Iterator<Item = (u64, &Change)> {
         (self.first..).zip(&self.changes).skip(1)
     }
 
-    /// A leader takes an entry for committed.
+    /// Records an entry that a leader considers committed. Fails if it conflicts with an earlier commit or
+    /// leaves a gap.
     pub(crate) fn commit(&mut self, index: u64, entry: &Entry) -> Result<(), String> {
         if let Some(known) = self.at(index) {
             let same = known.entry.as_ref().is_none_or(|known| known == entry);
@@ -108,7 +109,7 @@ impl Truth {
             };
         }
         if index != self.last() + 1 {
-            return Err(format!("index {index} is committed before {} is", self.last() + 1));
+            return Err(format!("index {index} was committed before index {}", self.last() + 1));
         }
         let operation = self.note(entry);
         let answer = self.machine.apply(0, entry);
@@ -131,10 +132,10 @@ impl Truth {
         Ok(())
     }
 
-    /// Reads in a command what has to be known of it beforehand.
+    /// Records the leaf certificate that a command adds, if any, and returns the command's operation ID.
     fn note(&mut self, entry: &Entry) -> Option<u64> {
         let Payload::Command(bytes) = &entry.payload else { return None };
-        let command = Command::decode(bytes).expect("the log holds what was encoded");
+        let command = Command::decode(bytes).expect("the log holds valid commands");
         if let Operation::AddCertificate { certificate } = &command.operation
             && certificate.authority.is_none()
         {
@@ -149,20 +150,20 @@ impl Truth {
     }
 
     fn nodes(&self) -> BTreeSet<u64> {
-        let nodes = query::nodes(&self.machine.store).expect("the rows are sound");
+        let nodes = query::nodes(&self.machine.store).expect("the rows are valid");
         nodes.into_iter().filter(|node| node.kind == NodeKind::Broker).map(|node| node.id.0).collect()
     }
 
     fn owners(&self) -> Owners {
         let owner = |fingerprint: &Fingerprint| {
             let row = query::certificate_by_fingerprint(&self.machine.store, fingerprint)
-                .expect("the rows are sound");
+                .expect("the rows are valid");
             row.map(|certificate| (*fingerprint, (certificate.tenant, certificate.device)))
         };
         self.leaves.iter().filter_map(owner).collect()
     }
 
-    /// May a principal have a session by the state at `index`, whatever the time?
+    /// Returns whether the state at `index` allows a principal to have a session, ignoring expiry.
     pub(crate) fn allows(&self, index: u64, principal: &Principal) -> bool {
         let Some(change) = self.at(index) else { return false };
         if change.view.verdict(principal, Millis(0)) != Verdict::Allow {
@@ -177,12 +178,12 @@ impl Truth {
         })
     }
 
-    /// Whether a principal may have a session by the state at `since` or by any later one.
+    /// Returns whether the state at `since`, or any later state, allows a principal to have a session.
     pub(crate) fn lets_in(&self, since: u64, principal: &Principal) -> bool {
         (since.max(self.first)..=self.last()).rev().any(|index| self.allows(index, principal))
     }
 
-    /// Whether the grace was ever without a bound.
+    /// Returns whether the grace period was `never` at any revision.
     pub(crate) fn never_in_force(&self) -> bool {
         self.changes.iter().any(|change| change.view.settings().stale_grace == StaleGrace::Never)
     }
@@ -192,7 +193,7 @@ fn snapshot(machine: &Machine) -> impl Iterator<Item = revoq_credentials::Change
     let mut changes = Vec::new();
     let mut cursor = None;
     loop {
-        let (part, next) = query::snapshot(&machine.store, cursor, 1_000).expect("the rows are sound");
+        let (part, next) = query::snapshot(&machine.store, cursor, 1_000).expect("the rows are valid");
         changes.extend(part);
         cursor = next;
         if cursor.is_none() {

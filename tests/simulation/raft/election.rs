@@ -1,4 +1,4 @@
-//! Who leads.
+//! Leader election.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ impl Raft {
         self.due = now + chance.between(ELECTION_MIN, ELECTION_MAX);
     }
 
-    /// It heard a leader so lately that it elects no other.
+    /// Returns whether this member heard from a leader recently enough to refuse votes to other candidates.
     pub(super) fn is_loyal(&self, now: Time) -> bool {
         let heard = self.heard.is_some_and(|heard| now < heard + ELECTION_MIN);
         heard && self.leader.is_some_and(|leader| leader != self.id)
@@ -34,7 +34,7 @@ impl Raft {
         self.postpone_election(now, chance);
     }
 
-    /// Stands for election, if it has a vote itself.
+    /// Starts a pre-vote or an election, if this member is a voter.
     pub(super) fn stand(&mut self, now: Time, pre: bool) {
         let members = self.log.members().clone();
         if !members.voters.contains(&self.id) {
@@ -56,7 +56,7 @@ impl Raft {
         }
     }
 
-    /// A pre-vote carries the term that is asked about.
+    /// Overrides the term of the last queued message, because a pre-vote carries the proposed term.
     fn set_term_of_last(&mut self, term: u64) {
         if let Some(super::Output::Send(message)) = self.outputs.last_mut() {
             message.term = term;

@@ -1,17 +1,16 @@
-//! A replica's log: what of it is on disk, what was compacted, and who the members are by it.
+//! A replica's Raft log, including durability, compaction and membership.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::rc::Rc;
 
-/// What an entry carries.
 #[derive(Clone)]
 pub(crate) enum Payload {
-    /// The first of a term.
+    /// The first entry of a term.
     Blank,
     /// An encoded [`Command`](revoq_credentials::Command).
     Command(Rc<[u8]>),
-    /// Who belongs to the group from here on.
+    /// The membership from this entry onward.
     Members(Rc<Members>),
 }
 
@@ -36,30 +35,30 @@ impl PartialEq for Payload {
     }
 }
 
-/// One entry. Its index is its place.
+/// A log entry. Its index follows from its position in the log.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) term: u64,
     pub(crate) payload: Payload,
 }
 
-/// Who belongs to the group. A change adds or takes away one voter at a time.
+/// The members of the Raft group. A change adds or removes one voter at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members {
     pub(crate) voters: BTreeSet<u64>,
-    /// They are sent everything, and count for nothing.
+    /// Members that receive all entries but do not count toward a quorum.
     pub(crate) learners: BTreeSet<u64>,
-    /// At which address each is.
+    /// The address slot of each member.
     pub(crate) seats: BTreeMap<u64, u8>,
 }
 
 impl Members {
-    /// Whether these are a majority of the voters.
+    /// Returns whether `of` contains a majority of the voters.
     pub(crate) fn is_quorum(&self, of: &BTreeSet<u64>) -> bool {
         of.intersection(&self.voters).count() * 2 > self.voters.len()
     }
 
-    /// Everybody but `me`.
+    /// Returns all members except `me`.
     pub(crate) fn others(&self, me: u64) -> impl Iterator<Item = u64> + '_ {
         self.voters.union(&self.learners).copied().filter(move |id| *id != me)
     }
@@ -73,22 +72,22 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// A log that ends here has at least as much as one that ends at `other`.
+    /// Returns whether a log that ends here is at least as up to date as one that ends at `other`.
     pub(crate) fn is_up_to_date(self, other: Position) -> bool {
         (self.term, self.index) >= (other.term, other.index)
     }
 }
 
-/// The log. Entries before `base` are in the state only.
+/// The Raft log. Entries up to `base` have been compacted into the state.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
     base: Position,
     entries: VecDeque<Entry>,
     /// Every entry up to this index is on disk.
     durable: u64,
-    /// Counts truncations, so that a flush that began before one says nothing about what came after.
+    /// Incremented by each truncation, so that an earlier flush does not mark newer entries as durable.
     generation: u64,
-    /// Each membership in the log, the one at `base` first.
+    /// Each membership in the log with its index, starting with the one in effect at `base`.
     members: Vec<(u64, Rc<Members>)>,
 }
 
@@ -116,15 +115,15 @@ impl Log {
     }
 
     pub(crate) fn members(&self) -> &Rc<Members> {
-        &self.members.last().expect("the first is that of the base").1
+        &self.members.last().expect("the base has a membership").1
     }
 
-    /// The index of the entry that the present membership is from.
+    /// Returns the index of the entry that set the current membership.
     pub(crate) fn members_at(&self) -> u64 {
-        self.members.last().expect("the first is that of the base").0
+        self.members.last().expect("the base has a membership").0
     }
 
-    /// The membership that holds at an index.
+    /// Returns the membership in effect at `index`.
     pub(crate) fn members_of(&self, index: u64) -> Rc<Members> {
         let mut known = self.members.iter().rev();
         let known = known.find(|(at, _)| *at <= index).unwrap_or(&self.members[0]);
@@ -136,12 +135,12 @@ impl Log {
         self.entries.get(usize::try_from(place).ok()?)
     }
 
-    /// The term of the entry at an index, if it is known here.
+    /// Returns the term of the entry at `index`, if the log still has it.
     pub(crate) fn term(&self, index: u64) -> Option<u64> {
         if index == self.base.index { Some(self.base.term) } else { self.get(index).map(|entry| entry.term) }
     }
 
-    /// The entries from an index on, at most `most`.
+    /// Returns up to `most` entries, starting at `index`.
     pub(crate) fn from(&self, index: u64, most: usize) -> Vec<Entry> {
         let place = usize::try_from(index - self.base.index - 1).expect("a log is short");
         self.entries.iter().skip(place).take(most).cloned().collect()
@@ -156,7 +155,7 @@ impl Log {
         index
     }
 
-    /// Drops the entry at `index` and all that follow.
+    /// Removes the entry at `index` and all later entries.
     pub(crate) fn truncate(&mut self, index: u64) {
         let keep = usize::try_from(index - self.base.index - 1).expect("a log is short");
         self.entries.truncate(keep);
@@ -165,19 +164,19 @@ impl Log {
         self.members.retain(|(at, _)| *at < index || *at <= self.base.index);
     }
 
-    /// What was appended up to `upto` reached the disk.
+    /// Records that the entries up to `upto` have reached the disk.
     pub(crate) fn flushed(&mut self, upto: u64, generation: u64) {
         if generation == self.generation {
             self.durable = self.durable.max(upto.min(self.last().index));
         }
     }
 
-    /// The machine failed: what was not on disk is gone.
+    /// Simulates a power failure, which loses the entries that are not on disk.
     pub(crate) fn crash(&mut self) {
         self.truncate(self.durable + 1);
     }
 
-    /// Entries up to `index` are not needed any more.
+    /// Discards the entries up to `index`.
     pub(crate) fn compact(&mut self, index: u64) {
         let Some(term) = self.term(index).filter(|_| index > self.base.index) else { return };
         self.entries.drain(..usize::try_from(index - self.base.index).expect("a log is short"));
@@ -188,7 +187,7 @@ impl Log {
         self.durable = self.durable.max(index);
     }
 
-    /// A snapshot replaced the state: what the log has beyond it stays, if it goes on from there.
+    /// Installs a snapshot. Later entries are retained if the log matches the snapshot's position.
     pub(crate) fn install(&mut self, at: Position, members: &Rc<Members>) {
         if self.term(at.index) == Some(at.term) {
             self.compact(at.index);

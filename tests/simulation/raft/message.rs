@@ -1,4 +1,4 @@
-//! What members of a group say to each other, and what a member wants done.
+//! Messages between Raft members, and the actions that a member requests from its driver.
 
 use std::rc::Rc;
 
@@ -7,19 +7,19 @@ use revoq_lease::Proof;
 use super::log::{Entry, Position};
 use crate::replica::Image;
 
-/// From one member to another.
+/// A message from one member to another.
 #[derive(Clone, Debug)]
 pub(crate) struct RaftMessage {
     pub(crate) from: u64,
     pub(crate) to: u64,
-    /// The sender's; of a pre-vote, the one that it would stand in.
+    /// The sender's term or, in a pre-vote, the proposed term.
     pub(crate) term: u64,
     pub(crate) body: Body,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Body {
-    /// Asks for a vote. `pre`: whether there would be one.
+    /// Requests a vote, or a pre-vote if `pre` is set.
     Vote {
         last: Position,
         pre: bool,
@@ -28,49 +28,51 @@ pub(crate) enum Body {
         granted: bool,
         pre: bool,
     },
-    /// Entries that follow `previous`, or none: a heartbeat.
+    /// The entries that follow `previous`. A heartbeat has none.
     Append {
         previous: Position,
         entries: Vec<Entry>,
         commit: u64,
         round: u64,
     },
-    /// Taken up to `index` and on disk; or refused, because the log differs at `index` or before.
+    /// If `accepted`, the log matches and is durable up to `index`. Otherwise the entries were rejected, and
+    /// the leader should retry after `index`.
     Appended {
         taken: bool,
         index: u64,
         round: u64,
     },
-    /// The state in the place of entries that are gone.
+    /// A snapshot that replaces compacted entries.
     Install(Rc<Image>),
 }
 
-/// What a member wants done.
+/// An action that the driver must perform for a member.
 #[derive(Debug)]
 pub(crate) enum Output {
     Send(RaftMessage),
-    /// Entries up to here are to be written to disk; then [`Raft::flushed`](super::Raft::flushed).
+    /// Write the entries up to `upto` to disk, then call [`RaftMember::flushed`](super::RaftMember::flushed).
     Flush {
         upto: u64,
         generation: u64,
     },
-    /// The leader counts a quorum up to this index.
+    /// The leader has committed the entries up to `upto`.
     Committed {
         upto: u64,
     },
-    /// A read that was begun: a quorum said that this member leads, or nobody could prove anything.
+    /// A read has finished, either with a quorum's confirmation of leadership or without one.
     Read {
         read: u64,
         outcome: Result<Proof, NoQuorum>,
     },
-    /// The state is to be replaced.
+    /// Replace the state with a snapshot.
     Install(Rc<Image>),
-    /// A member needs the state: to be given to [`Raft::send_image`](super::Raft::send_image).
+    /// Create a snapshot for a member and pass it to
+    /// [`RaftMember::send_snapshot`](super::RaftMember::send_snapshot).
     Image {
         to: u64,
     },
 }
 
-/// The leadership could not be proven.
+/// No quorum confirmed the leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NoQuorum;

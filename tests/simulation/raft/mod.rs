@@ -1,7 +1,7 @@
-//! The ordered log: leader, terms, quorum commit, membership. Stands for `control-plane/consensus`, which is
-//! openraft over `RocksDB`; the timings are those of its defaults.
+//! A minimal Raft implementation: elections, quorum commit and membership changes. Models
+//! `control-plane/consensus` (openraft on `RocksDB`) with its default timings.
 //!
-//! Plain state: messages, time and flushes come in, [`Output`]s go out.
+//! It performs no I/O: it takes messages, time and completed flushes as input, and emits [`RaftAction`]s.
 
 mod election;
 mod log;
@@ -20,32 +20,32 @@ use crate::fault::Fault;
 use crate::replica::Image;
 
 const HEARTBEAT: Time = 250 * MILLISECOND;
-/// For so long a member is loyal to a leader that it hears nothing of.
+/// The minimum election timeout. A member also refuses votes for this long after it hears from a leader.
 const ELECTION_MIN: Time = 1_000 * MILLISECOND;
 const ELECTION_MAX: Time = 2_000 * MILLISECOND;
-/// A read that no quorum confirmed within this time has failed.
+/// A read fails if no quorum confirms it within this time.
 const READ_TIMEOUT: Time = 2_000 * MILLISECOND;
-/// A snapshot that was not installed within this time is sent again.
+/// A snapshot is resent if it is not installed within this time.
 const IMAGE_TIMEOUT: Time = 1_000 * MILLISECOND;
 
-/// One member of the group.
+/// One member of the Raft group.
 #[derive(Debug)]
 pub(crate) struct Raft {
     pub(crate) id: u64,
     fault: Option<Fault>,
-    // On disk.
+    // Persistent state.
     term: u64,
     voted: Option<u64>,
     log: Log,
-    // In memory.
+    // Volatile state.
     commit: u64,
     role: Role,
     leader: Option<u64>,
-    /// When the leader was last heard.
+    /// When this member last heard from the leader.
     heard: Option<Time>,
-    /// When it stands for election, or sends the next heartbeat.
+    /// When the next election or heartbeat is due.
     due: Time,
-    /// Followers: flushes that the leader waits to hear of.
+    /// Whether this follower has entries to acknowledge after the next flush.
     unconfirmed: bool,
     outputs: Vec<Output>,
 }
@@ -53,7 +53,7 @@ pub(crate) struct Raft {
 #[derive(Debug)]
 enum Role {
     Follower,
-    /// `pre`: it asks whether it would be elected.
+    /// `pre` is set during the pre-vote phase.
     Candidate {
         pre: bool,
         votes: BTreeSet<u64>,
@@ -66,7 +66,7 @@ struct Leading {
     peers: BTreeMap<u64, Progress>,
     /// The index of the first entry of the term.
     first: u64,
-    /// Counts rounds of heartbeats that reads asked for.
+    /// Counts the heartbeat rounds that were started for reads.
     round: u64,
     reads: Vec<Read>,
 }
@@ -87,7 +87,7 @@ struct Read {
     give_up: Time,
 }
 
-/// Who leads, as far as a member knows.
+/// The current leader and term, as known to one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leadership {
     pub(crate) leader: Option<u64>,
@@ -95,12 +95,12 @@ pub(crate) struct Leadership {
     pub(crate) is_leader: bool,
 }
 
-/// Only the leader can do this.
+/// The operation requires the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NotLeader;
 
 impl Raft {
-    /// A member whose log begins after `base`.
+    /// Creates a follower with the given log.
     pub(crate) fn new(id: u64, log: Log, fault: Option<Fault>) -> Raft {
         let commit = log.base().index;
         Raft {
@@ -119,12 +119,12 @@ impl Raft {
         }
     }
 
-    /// What is to be done now.
+    /// Takes the pending actions.
     pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }
 
-    /// When [`Raft::timeout`] is to be called next.
+    /// Returns when [`RaftMember::timeout`] must be called next.
     pub(crate) fn due(&self) -> Time {
         self.due
     }
@@ -133,7 +133,7 @@ impl Raft {
         &self.log
     }
 
-    /// Entries up to here are committed, as far as this member knows.
+    /// Returns the highest index that this member knows to be committed.
     pub(crate) fn commit(&self) -> u64 {
         self.commit
     }
@@ -143,12 +143,12 @@ impl Raft {
         Leadership { leader: self.leader, term: self.term, is_leader }
     }
 
-    /// The state up to `index` is safe on its own: entries before are let go.
+    /// Discards the entries up to `index`, which the durable state already includes.
     pub(crate) fn compact(&mut self, index: u64) {
         self.log.compact(index);
     }
 
-    /// The process ended. `power`: the machine did, and what was not on disk is gone.
+    /// Simulates a crash. If `power` is set, entries that are not on disk are lost too.
     pub(crate) fn crash(&mut self, power: bool) {
         if power {
             self.log.crash();
@@ -156,9 +156,9 @@ impl Raft {
         self.outputs.clear();
     }
 
-    /// The process starts again, with the state at `applied`.
+    /// Restarts the member with its state machine at index `applied`.
     pub(crate) fn restart(&mut self, now: Time, chance: &mut Chance, applied: u64) {
-        // A process that ends leaves its writes to the kernel.
+        // The kernel completes the writes of a process that has crashed.
         let (upto, generation) = (self.log.last().index, self.log.generation());
         self.log.flushed(upto, generation);
         self.commit = applied;
@@ -166,7 +166,7 @@ impl Raft {
         self.postpone_election(now, chance);
     }
 
-    /// Something that should have happened by now did not.
+    /// Handles the election or heartbeat timer.
     pub(crate) fn timeout(&mut self, now: Time, chance: &mut Chance) {
         if now < self.due {
             return;
@@ -209,7 +209,7 @@ impl Raft {
                 self.follow(now, chance, message.from);
                 self.handle_install(&image);
             }
-            // A leader that was deposed learns of the present term.
+            // Send the current term to a deposed leader.
             Body::Append { round, .. } => self.answer(message.from, false, 0, round),
             Body::Install(_) => self.answer(message.from, false, 0, 0),
             Body::Appended { taken, index, round } if message.term == self.term => {
@@ -239,7 +239,7 @@ impl Raft {
             self.outputs.push(Output::Install(Rc::clone(image)));
         }
         if let Some(leader) = self.leader {
-            // What was installed is on disk before it is used.
+            // An installed snapshot is on disk before it is used.
             self.answer(leader, true, self.commit.min(self.log.durable()), 0);
         }
     }

@@ -1,4 +1,4 @@
-//! From the leader's log to the others', and what a quorum has.
+//! Log replication, commitment and leadership confirmation for reads.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,11 +12,11 @@ use crate::clock::Time;
 use crate::fault::Fault;
 use crate::replica::Image;
 
-/// Entries in one message.
+/// The maximum number of entries in one message.
 const ENTRIES_MAX: usize = 64;
 
 impl Raft {
-    /// Appends a command; where it will be, if it is committed.
+    /// Appends an entry and returns the position that it will have if it is committed.
     pub(crate) fn propose(&mut self, now: Time, payload: Payload) -> Result<Position, NotLeader> {
         if !matches!(self.role, Role::Leader(_)) {
             return Err(NotLeader);
@@ -25,7 +25,8 @@ impl Raft {
         Ok(Position { index, term: self.term })
     }
 
-    /// Changes the membership by one voter, once the change before is committed and this term is.
+    /// Proposes a membership change of at most one voter. Returns false unless this member is the leader and
+    /// has committed both the previous change and an entry of its own term.
     pub(crate) fn change_members(&mut self, now: Time, change: impl FnOnce(&mut Members)) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         if self.commit < leading.first.max(self.log.members_at()) {
@@ -36,19 +37,19 @@ impl Raft {
         self.propose(now, Payload::Members(Rc::new(members))).is_ok()
     }
 
-    /// How far a member has come, at the leader.
+    /// Returns a member's match index, or `None` if this member is not the leader.
     pub(crate) fn matched(&self, id: u64) -> Option<u64> {
         let Role::Leader(leading) = &self.role else { return None };
         leading.peers.get(&id).map(|peer| peer.matched)
     }
 
-    /// Asks a quorum whether this member leads. [`Output::Read`] answers.
+    /// Starts to confirm leadership with a quorum. The result is a [`RaftAction::Read`].
     pub(crate) fn read(&mut self, now: Time, read: u64) -> Result<(), NotLeader> {
         let commit = self.commit;
         let Role::Leader(leading) = &mut self.role else { return Err(NotLeader) };
         leading.round += 1;
         let confirmed = BTreeSet::from([self.id]);
-        // Before the first entry of the term is committed, that one is the answer: whoever uses it waits for it.
+        // Until the term's first entry is committed, it is the read index, so the reader waits for it.
         let index = commit.max(leading.first);
         leading.reads.push(Read {
             read,
@@ -62,7 +63,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Entries up to `upto` are on disk.
+    /// Records that the entries up to `upto` are on disk.
     pub(crate) fn flushed(&mut self, now: Time, upto: u64, generation: u64) {
         self.log.flushed(upto, generation);
         if matches!(self.role, Role::Leader(_)) {
@@ -99,7 +100,7 @@ impl Raft {
         }
     }
 
-    /// Sends everybody what it lacks; to those that lack nothing, that this member leads.
+    /// Sends each peer its missing entries, or a heartbeat if it is up to date.
     pub(super) fn broadcast(&mut self, now: Time) {
         let Role::Leader(leading) = &self.role else { return };
         let peers: Vec<u64> = leading.peers.keys().copied().collect();
@@ -116,7 +117,7 @@ impl Raft {
             peer.image_sent = Some(now);
             self.outputs.push(Output::Image { to });
         }
-        // What it lacks beyond the snapshot that is on its way comes later; that this member leads, now.
+        // While a snapshot is in flight, send only heartbeats. The entries after it follow later.
         let next = peer.next.max(base.index + 1);
         let entries = if peer.next > base.index { self.log.from(next, ENTRIES_MAX) } else { Vec::new() };
         peer.next += entries.len() as u64;
@@ -127,7 +128,7 @@ impl Raft {
         self.outputs.push(Output::Send(RaftMessage { from: self.id, to, term, body }));
     }
 
-    /// The state for a member that lacks entries which are gone.
+    /// Sends a snapshot to a member that needs compacted entries.
     pub(crate) fn send_image(&mut self, to: u64, image: Rc<Image>) {
         self.send(to, Body::Install(image));
     }
@@ -135,7 +136,7 @@ impl Raft {
     pub(super) fn handle_append(&mut self, previous: Position, entries: Vec<Entry>, commit: u64, round: u64) {
         let Some(leader) = self.leader else { return };
         let base = self.log.base();
-        // Entries before the base were committed, so they are the same.
+        // Entries before the base are committed, so they must match.
         let agrees = previous.index < base.index || self.log.term(previous.index) == Some(previous.term);
         if !agrees {
             let hint = self.log.last().index.min(previous.index - 1);
@@ -182,7 +183,8 @@ impl Raft {
         for read in leading.reads.iter_mut().filter(|read| read.round <= round) {
             read.confirmed.insert(from);
         }
-        // What says nothing new is answered by the next heartbeat only, or messages would beget messages.
+        // Reply only if the response made progress, or the exchange would never end. The next heartbeat
+        // covers the other cases.
         let behind = peer.next <= last && before != (peer.next, peer.matched);
         if behind {
             self.replicate(now, from);
@@ -205,7 +207,7 @@ impl Raft {
         self.outputs.extend(done.iter().map(proven));
     }
 
-    /// Commits what a quorum has, if an entry of this term is among it.
+    /// Commits the entries that a quorum has stored, provided that one of them is from the current term.
     fn count(&mut self, now: Time) {
         let Role::Leader(leading) = &self.role else { return };
         let members = self.log.members();
@@ -231,7 +233,7 @@ impl Raft {
         self.outputs.push(Output::Committed { upto });
         let members = Rc::clone(self.log.members());
         if self.log.members_at() <= upto && !members.voters.contains(&self.id) {
-            // It led to its own removal.
+            // The leader has committed its own removal.
             self.role = Role::Follower;
             self.leader = None;
             return;

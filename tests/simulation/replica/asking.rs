@@ -1,5 +1,5 @@
-//! What only the leader can answer: asked here where this replica leads, else there. Stands for `forward.rs` of
-//! control-plane/consensus and `fences.rs` of control-plane/control.
+//! Requests that only the leader can serve. They are handled locally on the leader and forwarded otherwise.
+//! Models `forward.rs` of control-plane/consensus and `fences.rs` of control-plane/control.
 
 use std::rc::Rc;
 
@@ -13,22 +13,22 @@ use crate::fault::Fault;
 use crate::packet::{Address, Found, Packet, Request, Response, Timer};
 use crate::raft::Payload;
 
-/// For so long it is tried again while nobody leads.
+/// How long a request is retried while there is no leader.
 const PATIENCE: Time = 500 * MILLISECOND;
 const FENCE_PATIENCE: Time = 30 * SECOND;
 
-/// Between two tries.
+/// The delay between retries.
 const RETRY: Time = 5 * MILLISECOND;
 const FENCE_RETRY: Time = 50 * MILLISECOND;
 
-/// After this a proposal's outcome is unknown, ...
+/// After this time, the outcome of a forwarded proposal is unknown.
 const PROPOSE_TIMEOUT: Time = 10 * SECOND;
-/// ... and a read has failed.
+/// After this time, a forwarded read has failed.
 const READ_TIMEOUT: Time = 2 * SECOND;
-/// How long the local state may take to come as far as a read says.
+/// How long a read waits for the local state to reach its read index.
 const APPLIED_TIMEOUT: Time = 5 * SECOND;
 
-/// Something that is asked of whoever leads.
+/// A pending request to the current leader.
 #[derive(Debug)]
 pub(super) struct Ask {
     question: Question,
@@ -43,7 +43,7 @@ enum Question {
     Fence(u64),
 }
 
-/// For whom something is asked.
+/// The party on whose behalf a request is made.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Whom {
     Nobody,
@@ -56,16 +56,16 @@ pub(super) enum Whom {
         call: u64,
         fingerprint: Fingerprint,
     },
-    /// A stream whose resume point is ahead of this replica.
+    /// A watch stream whose resume revision is ahead of this replica.
     Opening {
         stream: u64,
     },
 }
 
-/// Whom the leader answers.
+/// The destination of the leader's response.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Reply {
-    /// This replica asked itself.
+    /// The request came from this replica.
     Own(u64),
     Peer {
         to: Address,
@@ -73,14 +73,14 @@ pub(super) enum Reply {
     },
 }
 
-/// A proposal whose entry is in the log.
+/// A proposal that is in the log but has not been applied yet.
 #[derive(Debug)]
 pub(super) struct Waiting {
     term: u64,
     reply: Reply,
 }
 
-/// A read that waits for the local state.
+/// A read that is waiting for the local state to reach its read index.
 #[derive(Debug)]
 pub(super) struct Awaiting {
     barrier: u64,
@@ -124,7 +124,7 @@ impl Replica {
         self.attempt(engine, ask);
     }
 
-    /// Asks whoever leads; again a little later where nobody is known to.
+    /// Sends a request to the leader, or retries shortly if no leader is known.
     pub(super) fn attempt(&mut self, engine: &mut Engine, ask: u64) {
         let Some(asked) = self.asks.get(&ask) else { return };
         let question = asked.question.clone();
@@ -152,7 +152,7 @@ impl Replica {
         engine.after(timeout, self.address(), Timer::GiveUp { call });
     }
 
-    /// The leader answered, or did not in time.
+    /// Handles the leader's response, or the timeout of the call.
     pub(super) fn answered(&mut self, engine: &mut Engine, call: u64, response: Response) {
         if let Some(ask) = self.calls.remove(&call) {
             self.resolve(engine, ask, response);
@@ -164,7 +164,7 @@ impl Replica {
         let is_fence = matches!(asked.question, Question::Fence(_));
         let again = match response {
             Response::NotLeading => true,
-            // A read or a fence that got no answer can be asked again; a proposal cannot.
+            // An unanswered read or fence can be retried safely, but a proposal cannot.
             Response::Unknown => !matches!(asked.question, Question::Propose(_)),
             _ => false,
         };
@@ -190,13 +190,13 @@ impl Replica {
                 engine.after(APPLIED_TIMEOUT, self.address(), Timer::Barrier { barrier: ask });
                 self.check_awaiting(engine);
             }
-            // Without a quorum this replica's own state serves.
+            // Without a quorum, fall back to this replica's own state.
             (Whom::LookUp { to, call, fingerprint }, _) => self.answer_look_up(engine, to, call, fingerprint),
             (Whom::Opening { stream }, _) => self.begin(engine, stream, None),
         }
     }
 
-    /// Reads whose index the state has reached.
+    /// Completes the reads whose index the local state has reached.
     pub(super) fn check_awaiting(&mut self, engine: &mut Engine) {
         let applied = self.machine.at.index;
         let (ready, waiting) =
@@ -218,12 +218,13 @@ impl Replica {
         self.finish(engine, barrier, read.whom, Response::NotDone);
     }
 
-    /// Stands for `look_up_certificate` of `api/node.rs`, and for `read` of the broker's `access/lookup/mod.rs`.
+    /// Models the replica's `look_up_certificate` and the broker's decoding of its response in
+    /// `access/lookup/mod.rs`.
     fn answer_look_up(&mut self, engine: &mut Engine, to: Address, call: u64, fingerprint: Fingerprint) {
         let store = &self.machine.store;
-        let found = query::certificate_by_fingerprint(store, &fingerprint).expect("the rows are sound");
+        let found = query::certificate_by_fingerprint(store, &fingerprint).expect("the rows are valid");
         let found = found.map_or(Found::Unknown, |certificate| {
-            let standing = query::standing(store, &certificate).expect("the rows are sound").worst();
+            let standing = query::standing(store, &certificate).expect("the rows are valid").worst();
             if standing.is_denied() {
                 return Found::Denied(standing);
             }
@@ -246,7 +247,7 @@ impl Replica {
         engine.send(self.address(), to, Packet::Answer { call, response: Response::Found(found) });
     }
 
-    /// Proposes on the leader.
+    /// Proposes a command on this replica, which should be the leader.
     pub(super) fn propose_here(&mut self, engine: &mut Engine, command: Rc<[u8]>, reply: Reply) {
         match self.raft.propose(engine.now, Payload::Command(command)) {
             Ok(at) => {
@@ -258,7 +259,7 @@ impl Replica {
         }
     }
 
-    /// The entry at an index was applied.
+    /// Responds to the proposal at `index`, if there is one, after that entry was applied.
     pub(super) fn answer_waiting(
         &mut self,
         engine: &mut Engine,
@@ -269,14 +270,14 @@ impl Replica {
         let Some(waiting) = self.waiting.remove(&index) else { return };
         let response = match answer {
             Some(answer) if waiting.term == term => Response::Proposed { index, answer: Box::new(answer) },
-            // Another leader's entry stands in its place.
+            // Another leader's entry has replaced the proposal.
             _ if engine.has(Fault::UnknownIsDone) => done(index),
             _ => Response::Unknown,
         };
         self.reply(engine, waiting.reply, response);
     }
 
-    /// What became of proposals up to this index nobody here knows.
+    /// Reports an unknown outcome for all proposals up to `index`.
     pub(super) fn lose_waiting(&mut self, engine: &mut Engine, index: u64) {
         let kept = self.waiting.split_off(&(index + 1));
         for waiting in std::mem::replace(&mut self.waiting, kept).into_values() {
@@ -292,7 +293,7 @@ impl Replica {
     }
 }
 
-/// What a replica says that takes hope for knowledge.
+/// Returns the false success that the `UnknownIsDone` fault reports.
 fn done(index: u64) -> Response {
     let outcome = Outcome { revision: Revision(index), changed: 1, ..Outcome::default() };
     Response::Proposed { index, answer: Box::new(Ok(outcome)) }

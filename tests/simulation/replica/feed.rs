@@ -1,4 +1,5 @@
-//! The ring of recent events, and reading on from a cursor. Stands for `watch/feed.rs` and `watch/source.rs`.
+//! The ring buffer of recent events, which watchers read with cursors. Models `watch/feed.rs` and
+//! `watch/source.rs` of control-plane/control.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -8,26 +9,26 @@ use revoq_credentials::Event;
 use super::Machine;
 use crate::clock::Time;
 
-/// Events in one message to a broker.
+/// The maximum number of events in one message to a broker.
 const BATCH_EVENTS_MAX: usize = 8;
 
-/// An event as it is handed to all watchers.
+/// An event that all watchers share.
 #[derive(Clone, Debug)]
 pub(crate) struct FeedEvent {
     pub(crate) revision: u64,
     pub(crate) event: Rc<Event>,
-    /// When this replica applied it, true time.
+    /// When this replica applied the event, in true time.
     pub(crate) applied: Time,
 }
 
-/// What comes after a cursor.
+/// The result of reading after a cursor.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Events, and the cursor after them.
+    /// The next events and the new cursor.
     Events { events: Vec<Rc<Event>>, cursor: u64 },
-    /// Nothing up to here.
+    /// There are no events up to the new cursor.
     Idle { cursor: u64 },
-    /// Only a snapshot leads on from here.
+    /// The events are no longer available, so the reader needs a snapshot.
     Resync,
 }
 
@@ -58,7 +59,7 @@ impl Feed {
         }
     }
 
-    /// The state was replaced; what led to it is not known here.
+    /// Resets the feed after the state was replaced, because the events that led to it are unknown.
     pub(crate) fn restored(&mut self, applied: u64) {
         self.events.clear();
         (self.floor, self.applied) = (applied, applied);
@@ -68,14 +69,14 @@ impl Feed {
         self.applied
     }
 
-    /// The last revision up to `revision` that has an event, as far as the ring reaches back.
+    /// Returns the last revision up to `revision` that has an event, as far as the ring buffer can tell.
     pub(crate) fn last_event(&self, revision: u64) -> u64 {
         let next = self.events.partition_point(|event| event.revision <= revision);
         let last = next.checked_sub(1).map_or(self.floor, |last| self.events[last].revision);
         last.min(revision)
     }
 
-    /// When `revision` was applied, if the ring still has it.
+    /// Returns when `revision` was applied, if its event is still in the ring buffer.
     pub(crate) fn applied_at(&self, revision: u64) -> Option<Time> {
         let at = self.events.binary_search_by_key(&revision, |event| event.revision).ok()?;
         Some(self.events[at].applied)
@@ -100,7 +101,7 @@ impl Feed {
 }
 
 impl Machine {
-    /// What comes after `cursor`: from the ring, or from the change rows where the ring does not reach back.
+    /// Reads the events after `cursor` from the ring buffer, or from the change rows if they are older.
     pub(crate) fn read_on(&self, cursor: u64) -> Next {
         let floor = self.feed.floor();
         if cursor >= floor {

@@ -1,5 +1,5 @@
-//! A fence at the leader: it is looked at whenever a broker says something, and when time lets a lease run out. Stands
-//! for `lease/fences.rs` of control-plane/control.
+//! Fences on the leader. A fence is re-evaluated whenever a broker sends a message or a lease expires. Models
+//! `lease/fences.rs` of control-plane/control.
 
 use revoq_lease::{NodeStanding, Standing};
 
@@ -10,20 +10,20 @@ use crate::fault::Fault;
 use crate::oracle::Fact;
 use crate::packet::{Response, Timer};
 
-/// A fence that is being watched.
+/// A fence that has not completed yet.
 #[derive(Debug)]
 pub(crate) struct Watched {
     reply: Reply,
     pub(crate) revision: u64,
-    /// The term, and the last revision up to `revision` that has an event; once settled.
+    /// The term, and the last revision up to `revision` that has an event. `None` until leadership is proven.
     pub(crate) settled: Option<(u64, u64)>,
-    /// When it was settled, and when this replica applied the revision; true time.
+    /// When leadership was proven for this fence or, until then, when it was requested. In true time.
     pub(crate) begun: Time,
     wake: Option<Time>,
 }
 
 impl Replica {
-    /// The fence of a committed revision, as far as this replica leads.
+    /// Starts the fence of a committed revision. It fails unless this replica is the leader.
     pub(super) fn fence_here(&mut self, engine: &mut Engine, revision: u64, reply: Reply) {
         let fence = engine.name();
         let watched = Watched { reply, revision, settled: None, begun: engine.now, wake: None };
@@ -49,7 +49,7 @@ impl Replica {
         }
     }
 
-    /// A fence may have come further.
+    /// Re-evaluates every pending fence.
     pub(super) fn look_at_all(&mut self, engine: &mut Engine) {
         let fences: Vec<u64> = self.keeper.fences.keys().copied().collect();
         for fence in fences {
@@ -86,7 +86,7 @@ impl Replica {
     }
 }
 
-/// What a fence says where something is deliberately wrong.
+/// Falsifies a fence's report if the injected fault calls for it.
 fn distort(engine: &Engine, lines: Vec<NodeStanding>) -> Vec<NodeStanding> {
     let distort = |mut line: NodeStanding| {
         let confirmed = line.standing == Standing::Confirmed;

@@ -1,5 +1,5 @@
-//! Drives [`Leases`]: the time, the rows, the settings, the proofs, and where grants go. Stands for
-//! `lease/keeper.rs`, `lease/ground.rs` and `lease/duties.rs` of control-plane/control.
+//! Drives [`LeaseTracker`]: supplies it with the time, node rows, settings and leadership proofs, and routes
+//! its grants. Models the `lease` module of control-plane/control.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,46 +16,46 @@ use crate::packet::{Grant, PeerSays, Said, Timer};
 use crate::plan::Plan;
 use crate::raft::{NoQuorum, NotLeader};
 
-/// Between two attempts of a new leader to prove itself.
+/// The delay between a new leader's attempts to prove its leadership.
 const SETTLE_RETRY: Time = 50 * MILLISECOND;
 
-/// How long the state may take to come as far as a proof says.
+/// How long to wait for the local state to reach a proof's commit index.
 const SETTLE_PATIENCE: Time = 5 * SECOND;
 
-/// Where the grants of a node go.
+/// The route by which grants reach a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outlet {
-    /// To a stream of this replica.
+    /// A watch stream on this replica.
     Own,
-    /// To another replica, by this stream.
+    /// The relay stream with this ID, which leads to another replica.
     Peer(u64),
 }
 
-/// The account, and how far it has read the state.
+/// The lease tracker, and how much of the replicated state it has seen.
 #[derive(Debug)]
 pub(crate) struct Keeper {
     pub(crate) leases: Leases,
     settings: Settings,
-    /// Changes of settings up to this revision are in `leases`.
+    /// `leases` includes all setting changes up to this revision.
     settings_at: u64,
-    /// The marks that were seen.
+    /// The values of the change markers when they were last read.
     nodes: u64,
     restored: Option<u64>,
     outlets: BTreeMap<u64, Outlet>,
-    /// A proof for grants is under way, or the keeper settles by itself.
+    /// Whether a leadership proof is in flight, either for grants or after an election.
     busy: bool,
     settling: Vec<Settling>,
     pub(crate) fences: BTreeMap<u64, Watched>,
-    /// When this leadership began, when a proof last took long or failed, and when the keeper last learned of other
-    /// terms than it knew; true time.
+    /// In true time: when this leadership began, when a proof was last slow or failed, and when the keeper
+    /// last learned of new lease terms.
     pub(crate) elected: Time,
     pub(crate) troubled: Time,
     pub(crate) terms_learned: Time,
-    /// When the proof that is under way began.
+    /// When the proof in flight was started.
     proving: Option<Time>,
 }
 
-/// Proven, and waiting for the state.
+/// A leadership proof that is waiting for the local state to reach its commit index.
 #[derive(Debug)]
 struct Settling {
     proof: Proof,
@@ -65,12 +65,12 @@ struct Settling {
 }
 
 impl Keeper {
-    /// A keeper that leads nothing yet. The product's begins with the defaults, which are in force when a cluster is
-    /// founded; so are the plan's here.
+    /// Creates a keeper for a follower. In production it starts with the default settings, which are in
+    /// effect when a cluster is bootstrapped. Here the plan's settings have that role.
     pub(super) fn new(plan: &Plan) -> Keeper {
         let mut settings = Settings::default();
         for (key, value) in [("lease", plan.lease), ("stale_grace", plan.grace)] {
-            settings.set(key, Some(value)).expect("a plan has good settings");
+            settings.set(key, Some(value)).expect("the plan's settings are valid");
         }
         Keeper {
             leases: Leases::new(Terms::from(&settings)),
@@ -90,17 +90,17 @@ impl Keeper {
     }
 
     fn catch_up(&mut self, machine: &mut Machine, now: Moment) {
-        // A replica without a state would read the product's defaults there, which are not this world's.
+        // A replica without state would read the production defaults, not the settings of this run.
         if machine.at.index == 0 {
             return;
         }
         if self.restored != Some(machine.marks.restored) {
-            // Brokers may go by any setting of the past that they have not been told the end of.
+            // Brokers may still use any past setting whose replacement they have not received.
             let after = self.settings_at.max(machine.changes_floor());
             let past: Vec<_> = machine.changes(after).into_iter().flatten().collect();
             past.iter().for_each(|event| machine.marks.note(event));
             self.take_settings(machine, now);
-            let settings = query::settings(&machine.store).expect("the rows are sound");
+            let settings = query::settings(&machine.store).expect("the rows are valid");
             self.leases.set_terms(now, machine.at.index, Terms::from(&settings));
             (self.settings, self.restored) = (settings, Some(machine.marks.restored));
         }
@@ -131,7 +131,7 @@ impl Keeper {
         self.leases.rows(now, machine.at.index, rows(machine));
     }
 
-    /// Whether these are the settings that it goes by.
+    /// Returns whether these are the keeper's current settings.
     pub(crate) fn knows(&self, settings: &Settings) -> bool {
         self.settings == *settings
     }
@@ -140,7 +140,8 @@ impl Keeper {
         self.leases.term().is_some() && !self.leases.settled()
     }
 
-    /// When the last thing went wrong that a bound of this leadership cannot be held against.
+    /// Returns the time of the last event that restarts the fence deadline: an election, a pause, or a slow
+    /// or failed proof.
     pub(crate) fn troubled(&self, now: Time) -> Time {
         let proving = self.proving.filter(|began| now > began + 300 * MILLISECOND).map(|_| now);
         self.troubled.max(self.elected).max(proving.unwrap_or(0))
@@ -148,7 +149,7 @@ impl Keeper {
 }
 
 fn rows(machine: &Machine) -> Vec<NodeRow> {
-    let nodes = query::nodes(&machine.store).expect("the rows are sound");
+    let nodes = query::nodes(&machine.store).expect("the rows are valid");
     let brokers = nodes.into_iter().filter(|node| node.kind == NodeKind::Broker);
     let row = |node: revoq_credentials::Node| NodeRow {
         node: node.id.0,
@@ -163,7 +164,7 @@ impl Replica {
         self.clock.moment(now)
     }
 
-    /// The account, brought up to what the state says.
+    /// Returns the lease tracker after updating it from the replicated state.
     pub(super) fn leases(&mut self, now: Time) -> &mut Leases {
         let known = (self.keeper.settings_at, self.keeper.restored);
         self.keeper.catch_up(&mut self.machine, self.clock.moment(now));
@@ -173,12 +174,12 @@ impl Replica {
         &mut self.keeper.leases
     }
 
-    /// The length of a lease.
+    /// Returns the lease duration.
     pub(super) fn lease(&self) -> Duration {
         self.keeper.settings.lease
     }
 
-    /// Proves the leadership of a new leader; then serves the renewals that wait, all with one proof.
+    /// Proves a new leader's leadership, then serves all pending renewals with a single proof.
     pub(super) fn serve(&mut self, engine: &mut Engine) {
         self.settling_in_vain(engine);
         if self.keeper.busy {
@@ -234,7 +235,7 @@ impl Replica {
         }
     }
 
-    /// This replica leads in `term`.
+    /// Handles this replica's election in `term`.
     pub(super) fn elected(&mut self, engine: &mut Engine, term: u64) {
         let now = self.moment(engine.now);
         if self.keeper.leases.term() != Some(term) {
@@ -249,7 +250,8 @@ impl Replica {
         self.look_at_all(engine);
     }
 
-    /// The nodes appear after the leadership is settled, as if they had joined under this leader.
+    /// Injects `EarlierLeasesIgnored`: adds the nodes after leadership is proven, as if they had joined under
+    /// this leader.
     fn presume_nothing(&mut self, now: Moment, term: u64) {
         let applied = self.machine.at.index;
         self.keeper.leases = Leases::new(Terms::from(&self.keeper.settings));
@@ -259,14 +261,14 @@ impl Replica {
         self.keeper.leases.rows(now, applied, rows(&self.machine));
     }
 
-    /// This replica does not lead.
+    /// Handles the loss of leadership.
     pub(super) fn deposed(&mut self, engine: &mut Engine) {
         self.keeper.leases.deposed();
         self.keeper.outlets.clear();
         self.look_at_all(engine);
     }
 
-    /// What a broker said, by way of the replica that serves it.
+    /// Handles a broker's message, relayed by the replica that serves the broker.
     pub(super) fn hear(
         &mut self,
         engine: &mut Engine,
@@ -311,7 +313,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Makes sure that this replica leads, and knows every node that joined before it did and the state at `revision`.
+    /// Ensures that this replica is the leader, knows every node that joined before its election, and has
+    /// applied `revision`.
     pub(super) fn settle(&mut self, engine: &mut Engine, revision: u64, fence: Option<u64>) {
         let covered = self.leases(engine.now).covers(revision);
         if covered && revision <= self.machine.feed.revision() {
@@ -338,7 +341,7 @@ impl Replica {
         }
     }
 
-    /// Proofs whose index the state has reached.
+    /// Completes the proofs whose commit index the local state has reached.
     pub(super) fn check_settling(&mut self, engine: &mut Engine) {
         let applied = self.machine.at.index;
         let reached = |settling: &Settling| settling.proof.commit <= applied;
@@ -350,7 +353,7 @@ impl Replica {
             if self.keeper.leases.covers(settling.revision) {
                 self.settled(engine, settling.fence);
             } else {
-                // The proof is of another term than the account.
+                // The proof is for a different term than the tracker's.
                 self.not_settled(engine, settling.fence);
             }
         }

@@ -1,4 +1,4 @@
-//! Between the brokers that this replica serves and the leader. Stands for `peer/liaison.rs` and `peer/service.rs` of
+//! Relays messages between this replica's brokers and the leader. Models the `peer` module of
 //! control-plane/control.
 
 use revoq_lease::Acknowledgement;
@@ -11,11 +11,11 @@ use crate::engine::Engine;
 use crate::packet::{Address, Grant, Hello, PeerSays, Said, Timer};
 use crate::raft::Leadership;
 
-/// Between two attempts to reach the leader: doubled from the first to the last.
+/// The bounds of the exponential backoff between attempts to reach the leader.
 const RETRY_FIRST: Time = 20 * MILLISECOND;
 const RETRY_LAST: Time = SECOND;
 
-/// Where this replica passes on what its brokers say.
+/// This replica's connection to the leader, over which it relays its brokers' messages.
 #[derive(Debug, Default)]
 pub(super) struct Liaison {
     followed: Leadership,
@@ -25,17 +25,17 @@ pub(super) struct Liaison {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Mode {
-    /// It goes nowhere; the next leader is told again.
+    /// Messages are dropped. The current state is resent to the next leader.
     #[default]
     Nobody,
-    /// This replica leads.
+    /// This replica is the leader.
     Own,
-    /// By a stream to the leader.
+    /// Messages go to the leader on this stream.
     Remote(u64),
 }
 
 impl Replica {
-    /// Who leads may have changed: begins anew if so.
+    /// Restarts the relay if the leadership has changed.
     pub(super) fn follow(&mut self, engine: &mut Engine) {
         let leadership = self.raft.leadership();
         if leadership == self.liaison.followed {
@@ -77,7 +77,7 @@ impl Replica {
         }
     }
 
-    /// All that a leader who knows nothing must be told, acks first.
+    /// Returns the messages that bring a new leader up to date, with each broker's acknowledgement first.
     fn standing(&self) -> Vec<PeerSays> {
         self.watchers.values().flat_map(Watcher::standing).collect()
     }
@@ -85,13 +85,13 @@ impl Replica {
     pub(super) fn say_to_leader(&mut self, engine: &mut Engine, message: PeerSays) {
         match self.liaison.mode {
             Mode::Nobody => {}
-            // What finds no leader is told to the next one.
+            // If this replica is no longer the leader, the message is resent to the next one.
             Mode::Own => _ = self.hear(engine, message, Outlet::Own),
             Mode::Remote(stream) => engine.say(self.address(), stream, Said::Peer(message)),
         }
     }
 
-    /// Another replica wants to pass on what its brokers say.
+    /// Accepts another replica's relay stream if this replica is the leader.
     pub(super) fn accept_liaison(&mut self, engine: &mut Engine, stream: u64) {
         if self.leads() {
             self.liaisons.insert(stream);
@@ -113,7 +113,7 @@ impl Replica {
         }
     }
 
-    /// A stream between replicas ended.
+    /// Handles the end of a stream between replicas.
     pub(super) fn liaison_closed(&mut self, engine: &mut Engine, stream: u64) {
         self.liaisons.remove(&stream);
         if self.liaison.mode == Mode::Remote(stream) {
@@ -130,7 +130,7 @@ impl Replica {
     }
 }
 
-/// An ack without anything but a revision.
+/// Returns an acknowledgement that carries only a revision.
 pub(super) fn bare(node: u64, incarnation: revoq_lease::IncarnationId, revision: u64) -> Acknowledgement {
     Acknowledgement { node, incarnation, revision, sessions: None, cuts: Vec::new(), farewell: false }
 }

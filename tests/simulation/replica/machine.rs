@@ -1,5 +1,5 @@
-//! The replicated machine over its rows: commands in, rows and events out. Stands for `machine.rs` of
-//! control-plane/control and for `state.rs` of control-plane/consensus; `apply` itself is the real one.
+//! The replicated state machine, which turns commands into rows and events with the real `apply`. Models
+//! `machine.rs` of control-plane/control and `state.rs` of control-plane/consensus.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -16,10 +16,9 @@ use crate::raft::{Entry, Members, Payload, Position};
 /// The actor of a removal with an exit proof.
 pub(crate) const SUCCESSOR: &str = "broker (successor)";
 
-/// What a command came to.
 pub(crate) type Answered = Result<Outcome, Refusal>;
 
-/// A change of a setting that the keeper of the leases has yet to see.
+/// A setting change that the lease keeper has not seen yet.
 #[derive(Clone, Debug)]
 pub(crate) struct SettingChange {
     pub(crate) revision: u64,
@@ -27,12 +26,12 @@ pub(crate) struct SettingChange {
     pub(crate) value: String,
 }
 
-/// What in the state changed since the keeper last looked.
+/// The state changes since the lease keeper last caught up.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Marks {
-    /// The revision at which rows of nodes last changed.
+    /// The revision at which the node rows last changed.
     pub(crate) nodes: u64,
-    /// How often the state was replaced as a whole.
+    /// The number of times that the whole state was replaced.
     pub(crate) restored: u64,
     pub(crate) settings: VecDeque<SettingChange>,
     /// Nodes that were removed with an exit proof, each with the revision of its removal.
@@ -55,7 +54,7 @@ impl Marks {
     }
 }
 
-/// The state at an index, as it is sent to a member that lacks it and kept for a restart.
+/// The state at a log index. It is sent to lagging members and serves as the checkpoint for restarts.
 #[derive(Clone, Debug)]
 pub(crate) struct Image {
     pub(crate) at: Position,
@@ -67,14 +66,14 @@ pub(crate) struct Image {
 }
 
 impl Image {
-    /// A state that no log leads to: the beginning of a run.
+    /// Creates a snapshot without any history, such as the initial state of a run.
     pub(crate) fn new(at: Position, members: Rc<Members>, store: MemoryStore) -> Image {
         let digest = Digest::of(&store);
         Image { at, members, store, digest, changes: BTreeMap::new(), changes_floor: at.index }
     }
 }
 
-/// The state of one replica.
+/// The state machine of one replica.
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) store: MemoryStore,
@@ -82,11 +81,11 @@ pub(crate) struct Machine {
     pub(crate) digest: Digest,
     pub(crate) marks: Marks,
     pub(crate) feed: Feed,
-    /// Encoded events, as in the change rows; everything after the floor is there.
+    /// Encoded events, as in the change rows. Contains every event after `changes_floor`.
     changes: BTreeMap<u64, Rc<[u8]>>,
     changes_floor: u64,
     changes_kept: u64,
-    /// What a restart of the machine finds.
+    /// The state that a restart recovers.
     checkpoint: Rc<Image>,
     fault: Option<Fault>,
 }
@@ -116,7 +115,7 @@ impl Machine {
         (self.changes, self.changes_floor) = (image.changes.clone(), image.changes_floor);
     }
 
-    /// The state was replaced by what another replica sent.
+    /// Replaces the state with a snapshot from another replica.
     pub(crate) fn install(&mut self, image: &Rc<Image>) {
         self.restore(image);
         self.checkpoint = Rc::clone(image);
@@ -129,7 +128,7 @@ impl Machine {
         self.feed.restored(self.at.index);
     }
 
-    /// The state as it is now.
+    /// Takes a snapshot of the current state.
     pub(crate) fn image(&self, members: Rc<Members>) -> Rc<Image> {
         Rc::new(Image {
             at: self.at,
@@ -141,7 +140,7 @@ impl Machine {
         })
     }
 
-    /// Makes the state as it is now what a restart finds.
+    /// Saves the current state as the checkpoint.
     pub(crate) fn keep(&mut self, members: Rc<Members>) {
         self.checkpoint = self.image(members);
     }
@@ -150,8 +149,8 @@ impl Machine {
         &self.checkpoint
     }
 
-    /// A start after a crash: `entries` follow the checkpoint and were committed. What was applied before the
-    /// crash is not published again.
+    /// Recovers from a crash by replaying `entries`, the committed entries after the checkpoint. Their events
+    /// are not published again.
     pub(crate) fn restart(&mut self, entries: impl Iterator<Item = Entry>) {
         let checkpoint = Rc::clone(&self.checkpoint);
         self.restore(&checkpoint);
@@ -164,7 +163,7 @@ impl Machine {
         self.restored();
     }
 
-    /// Applies the entry that comes next and publishes its event; what a command came to.
+    /// Applies the next entry and publishes its event. Returns the result if the entry is a command.
     pub(crate) fn apply(&mut self, now: Time, entry: &Entry) -> Option<Answered> {
         let (answer, event, nodes) = self.take(entry);
         self.prune();
@@ -185,8 +184,8 @@ impl Machine {
     fn take(&mut self, entry: &Entry) -> (Option<Answered>, Option<Rc<Event>>, bool) {
         self.at = Position { index: self.at.index + 1, term: entry.term };
         let Payload::Command(bytes) = &entry.payload else { return (None, None, false) };
-        let command = Command::decode(bytes).expect("the log holds what was encoded");
-        let applied = apply(&self.store, Revision(self.at.index), &command).expect("the rows are sound");
+        let command = Command::decode(bytes).expect("the log holds valid commands");
+        let applied = apply(&self.store, Revision(self.at.index), &command).expect("the rows are valid");
         self.write(applied.writes);
         let nodes = matches!(command.operation, Operation::JoinNode { .. } | Operation::RemoveNode { .. });
         if let Some(event) = &applied.event {
@@ -214,14 +213,14 @@ impl Machine {
         self.changes = self.changes.split_off(&(self.changes_floor + 1));
     }
 
-    /// The stored events after `after`, in order; `None` where some of them are gone.
+    /// Returns the stored events after `after` in order, or `None` if some of them have been pruned.
     pub(crate) fn changes(&self, after: u64) -> Option<impl Iterator<Item = Rc<Event>> + '_> {
-        let decode = |bytes: &Rc<[u8]>| Rc::new(Event::decode(bytes).expect("a row is what was encoded"));
+        let decode = |bytes: &Rc<[u8]>| Rc::new(Event::decode(bytes).expect("stored events are valid"));
         (after >= self.changes_floor)
             .then(|| self.changes.range(after + 1..).map(move |(_, row)| decode(row)))
     }
 
-    /// Everything after this index is in the change rows.
+    /// Returns the index after which the change rows are complete.
     pub(crate) fn changes_floor(&self) -> u64 {
         self.changes_floor
     }

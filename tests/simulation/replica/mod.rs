@@ -1,7 +1,7 @@
-//! A replica of the control plane: the log, the state, the leases, and the streams of brokers and other replicas.
+//! A simulated control-plane replica: its log, state machine, leases, and streams to brokers and peers.
 //!
-//! `revoq_credentials::apply` and `revoq_lease::Leases` are the real ones; what drives them here is plain state that
-//! does in the same order what the drivers of control-plane/control do. Each file names the code that it stands for.
+//! It uses the real `revoq_credentials::apply` and `revoq_lease::LeaseTracker`, and drives them in the same
+//! order as control-plane/control. Each file names the code that it models.
 
 mod asking;
 mod feed;
@@ -33,7 +33,6 @@ use crate::fault::Fault;
 use crate::packet::{Address, Packet, Request, Response, Said, Timer};
 use crate::raft::{Leadership, Log, Raft};
 
-/// One replica.
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) seat: u8,
@@ -42,35 +41,36 @@ pub(crate) struct Replica {
     pub(crate) machine: Machine,
     pub(crate) keeper: Keeper,
     liaison: Liaison,
-    /// The streams of brokers, and which is that of a node.
+    /// The brokers' watch streams by stream ID, and the stream ID of each node.
     watchers: BTreeMap<u64, Watcher>,
     stream_of: BTreeMap<u64, u64>,
-    /// Streams of other replicas, while this one leads.
+    /// The relay streams of other replicas, while this one is the leader.
     liaisons: BTreeSet<u64>,
     asks: BTreeMap<u64, Ask>,
-    /// Which ask a call to the leader belongs to.
+    /// The ID of the request that each call to the leader belongs to.
     calls: BTreeMap<u64, u64>,
-    /// Proposals by the index that they were given.
+    /// Pending proposals by log index.
     waiting: BTreeMap<u64, Waiting>,
     awaiting: Vec<Awaiting>,
-    /// Proofs of leadership that were begun.
+    /// Leadership proofs in flight.
     reads: BTreeMap<u64, Purpose>,
-    /// Certificates that brokers reported, and the log does not know of.
+    /// Certificates whose use brokers have reported, but which is not in the log yet.
     used: BTreeSet<Fingerprint>,
-    /// Entries up to here were reported as committed.
+    /// The last index that was reported to the oracle as committed.
     told_committed: u64,
     applying: bool,
     raft_timer: Time,
     noticed: Leadership,
-    /// Where other members were heard from: one that has just joined knows of nobody else.
+    /// The address that each member last sent from. A replica that has just joined has no other way to reach
+    /// them.
     heard_from: BTreeMap<u64, Address>,
 }
 
-/// Why the leadership is being proven.
+/// The reason for a leadership proof.
 #[derive(Debug)]
 enum Purpose {
     Grants(Batch),
-    /// So that the keeper can answer for a revision; a fence waits for it, or the keeper itself does.
+    /// Lets the keeper serve `revision`, either for a fence or after an election.
     Settle {
         revision: u64,
         fence: Option<u64>,
@@ -79,9 +79,9 @@ enum Purpose {
 }
 
 impl Replica {
-    /// A member with this state and a log that begins after it.
+    /// Creates a replica from a snapshot, with a log that starts after it.
     pub(crate) fn new(seat: u8, id: u64, clock: Clock, image: &Rc<Image>, engine: &Engine) -> Replica {
-        // A fault of the state is one of a single replica: the one that the digests give away.
+        // `SkippedWrite` affects a single replica, so that its digest differs from the others.
         let fault = engine.fault.filter(|fault| *fault != Fault::SkippedWrite || seat == 1);
         let log = Log::new(image.at, Rc::clone(&image.members));
         Replica {
@@ -112,12 +112,12 @@ impl Replica {
         Address::Replica(self.seat)
     }
 
-    /// It has a state; a replica that has just joined is sent it first.
+    /// Returns whether the replica has state. One that has just joined must receive it first.
     pub(super) fn is_founded(&self) -> bool {
         self.machine.at.index > 0
     }
 
-    /// It believes to lead.
+    /// Returns whether the replica believes that it is the leader.
     pub(crate) fn leads(&self) -> bool {
         self.raft.leadership().is_leader
     }
@@ -143,7 +143,7 @@ impl Replica {
             Packet::Said { stream, said: Said::Broker(message) } => self.hear_broker(engine, stream, message),
             Packet::Said { stream, said: Said::Peer(message) } => self.hear_peer(engine, stream, message),
             Packet::Said { stream, said: Said::Grant(grant) } => self.hear_grant(engine, stream, grant),
-            // What is said to a leader need not wait for that.
+            // A relay sends to the leader without waiting for its stream to be accepted.
             Packet::Accepted { .. } | Packet::Said { said: Said::Control(_), .. } => {}
             Packet::Closed { stream } => self.closed(engine, stream),
             Packet::Room { stream } => self.has_room(engine, stream),
@@ -152,7 +152,7 @@ impl Replica {
 
     fn called(&mut self, engine: &mut Engine, from: Address, call: u64, request: Request) {
         if !self.is_founded() && !matches!(from, Address::Replica(_)) {
-            // It says so itself: the call did nothing.
+            // A replica without state reports that the call had no effect.
             return engine.send(self.address(), from, Packet::Unsent { call });
         }
         let reply = Reply::Peer { to: from, call };
@@ -184,7 +184,7 @@ impl Replica {
             Timer::Progress { stream } => self.progress_due(engine, stream),
             Timer::Usage => self.record_usage(engine),
             Timer::Duties => self.do_duties(engine),
-            other => unreachable!("{other:?} is not a replica's"),
+            other => unreachable!("unexpected timer for a replica: {other:?}"),
         }
     }
 }

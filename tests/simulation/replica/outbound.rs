@@ -1,5 +1,5 @@
-//! What a broker is sent on its stream, in which order. Stands for `watch/outbound.rs` and `watch/snapshot.rs` of
-//! control-plane/control.
+//! The content and order of the messages on a broker's watch stream. Models `watch/outbound.rs` and
+//! `watch/snapshot.rs` of control-plane/control.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -14,13 +14,12 @@ use crate::engine::Engine;
 use crate::fault::Fault;
 use crate::packet::{ControlSays, Said};
 
-/// A node that was removed has this long to acknowledge that before its stream ends.
+/// How long a removed node has to acknowledge its removal before its stream is closed.
 const REMOVED_LINGER: Time = 2 * SECOND;
 
-/// Changes in one part of a snapshot.
+/// The maximum number of changes in one part of a snapshot.
 const PART_CHANGES: usize = 8;
 
-/// A snapshot that is being sent.
 #[derive(Debug)]
 pub(super) struct Sending {
     revision: u64,
@@ -36,7 +35,7 @@ impl Replica {
         }
     }
 
-    /// Sends a broker what there is for it, as long as there is room.
+    /// Sends a broker its pending messages while flow control allows.
     pub(super) fn pump(&mut self, engine: &mut Engine, stream: u64) {
         let me = self.address();
         while let Some(watcher) = self.watchers.get_mut(&stream) {
@@ -61,7 +60,7 @@ impl Replica {
 }
 
 impl Watcher {
-    /// The next message, in the order in which `Outbound::ready` looks for it.
+    /// Returns the next message, in the same order of priority as the production code.
     fn next(&mut self, machine: &Machine, now: Time, overtakes: bool) -> Option<ControlSays> {
         loop {
             if std::mem::take(&mut self.wants_snapshot) {
@@ -128,12 +127,12 @@ impl Watcher {
     }
 }
 
-/// The state in parts, all of one moment.
+/// Returns a consistent snapshot of the state, split into parts.
 fn snapshot(machine: &Machine) -> VecDeque<Vec<Change>> {
     let mut parts = VecDeque::new();
     let mut cursor: Option<SnapshotCursor> = None;
     loop {
-        let (part, next) = query::snapshot(&machine.store, cursor, PART_CHANGES).expect("the rows are sound");
+        let (part, next) = query::snapshot(&machine.store, cursor, PART_CHANGES).expect("the rows are valid");
         parts.push_back(part);
         cursor = next;
         if cursor.is_none() {

@@ -1,5 +1,5 @@
-//! The life of a replica's process: from the log to the state, its start and its end. Stands for `plane.rs`, and for
-//! what openraft does between log and state machine.
+//! The lifecycle of a replica's process: starting, crashing and applying the log. Models `plane.rs` of
+//! control-plane/control and the part of openraft between the log and the state machine.
 
 use std::rc::Rc;
 
@@ -13,17 +13,16 @@ use crate::oracle::Fact;
 use crate::packet::{Address, Packet, Response, Timer};
 use crate::raft::{NoQuorum, Output};
 
-/// Reports of use become one command in this time.
+/// Usage reports are batched into one command per interval.
 const USAGE_INTERVAL: Time = SECOND;
 
-/// How often a replica looks at its duties.
+/// How often a replica runs its periodic tasks.
 const DUTIES_INTERVAL: Time = SECOND;
 
-/// Entries that are applied in one go.
+/// The maximum number of entries to apply in one step.
 const APPLY_MAX: u64 = 6;
 
 impl Replica {
-    /// The process begins.
     pub(crate) fn start(&mut self, engine: &mut Engine) {
         let me = self.address();
         engine.start(me);
@@ -36,11 +35,11 @@ impl Replica {
         self.drain(engine);
     }
 
-    /// The process ends; what is not on disk is gone. `power`: what the kernel had not written is, too.
+    /// Crashes the process, which loses its memory. If `power` is set, unflushed writes are lost too.
     pub(crate) fn crash(&mut self, engine: &mut Engine, power: bool) {
         engine.stop(self.address(), power);
         self.raft.crash(power);
-        // What was applied since the last compaction is applied again, as far as the log knows it to be committed.
+        // Replay the entries since the last checkpoint, as far as the log knows that they are committed.
         let (least, most) = (self.machine.checkpoint().at.index, self.raft.log().durable());
         let most = most.min(self.machine.at.index).max(least);
         let upto = engine.chance.pick(&[least, most, most]);
@@ -53,7 +52,7 @@ impl Replica {
         self.noticed = Default::default();
     }
 
-    /// Carries out what the member of the group wants done, and notices what changed with it.
+    /// Performs the Raft member's pending actions, and reacts to changes in its state.
     pub(super) fn drain(&mut self, engine: &mut Engine) {
         loop {
             let outputs = self.raft.take_outputs();
@@ -129,7 +128,7 @@ impl Replica {
         self.told_committed = upto.max(self.told_committed);
     }
 
-    /// Applies some of what is committed.
+    /// Applies a random number of committed entries.
     pub(super) fn apply(&mut self, engine: &mut Engine) {
         self.applying = false;
         let most = engine.chance.between(1, APPLY_MAX);
@@ -159,14 +158,14 @@ impl Replica {
         self.raft.compact(at.saturating_sub(engine.plan.log_kept));
     }
 
-    /// The state stands further on than before.
+    /// Wakes everything that is waiting for the state to advance.
     fn state_moved(&mut self, engine: &mut Engine) {
         self.check_awaiting(engine);
         self.check_settling(engine);
         self.pump_all(engine);
     }
 
-    /// Asks a quorum whether this replica leads.
+    /// Asks a quorum to confirm this replica's leadership.
     pub(super) fn prove(&mut self, engine: &mut Engine, purpose: Purpose) {
         let read = engine.name();
         if self.raft.read(engine.now, read).is_err() {
@@ -186,7 +185,7 @@ impl Replica {
         }
     }
 
-    /// A command as this replica proposes it: its own time is in it.
+    /// Encodes a command, stamped with this replica's wall-clock time.
     pub(super) fn command(&self, now: Time, actor: &str, operation: &Operation) -> Rc<[u8]> {
         Command::new(actor, self.clock.wall(now), operation.clone()).encode().into()
     }
@@ -202,13 +201,13 @@ impl Replica {
         self.ask_propose(engine, command, None);
     }
 
-    /// The keeper reads what the state has news of, also where nobody asks.
+    /// Updates the lease keeper from the state, even if no request does so.
     pub(super) fn do_duties(&mut self, engine: &mut Engine) {
         engine.after(DUTIES_INTERVAL, self.address(), Timer::Duties);
         self.leases(engine.now);
     }
 
-    /// The member that is to be replaced is taken from the group, or the new one is added: one step, if it can be taken.
+    /// Proposes one membership change of a replica replacement. Returns false if that is not possible yet.
     pub(crate) fn change_members(
         &mut self,
         engine: &mut Engine,

@@ -1,4 +1,4 @@
-//! The streams of brokers, and what they say on them. Stands for `watch/watcher.rs`, `watch/watchers.rs` and
+//! The brokers' watch streams and their inbound messages. Models `watch/watcher.rs`, `watch/watchers.rs` and
 //! `watch/inbound.rs` of control-plane/control.
 
 use std::collections::VecDeque;
@@ -17,19 +17,19 @@ use crate::fault::Fault;
 use crate::packet::{Address, BrokerSays, Grant, Hello, PeerSays, Renew, Timer};
 use crate::plan::Plan;
 
-/// Grants that wait for their events.
+/// The maximum number of grants that can wait for their events to be sent.
 const GRANTS_MAX: usize = 4;
 
-/// A broker that was silent for a lease and this time beyond is taken for gone.
+/// A broker's stream is closed after it has been silent for the lease duration plus this time.
 const SILENCE: Time = 10 * SECOND;
 
-/// Messages that the transport takes before the broker does.
+/// The number of messages that the transport buffers before the broker reads them.
 const ROOM: u32 = 3;
 
-/// How often a broker that only sees revisions pass is told of them.
+/// How often a broker is sent a progress message for revisions without events.
 pub(super) const PROGRESS: Time = SECOND;
 
-/// A broker's stream.
+/// The replica's side of a broker's watch stream.
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub(super) node: u64,
@@ -40,24 +40,24 @@ pub(super) struct Watcher {
     cuts: Vec<Cut>,
     farewell: bool,
     heard: Time,
-    /// It is looked into whether the resume point is one of this history.
+    /// Set while the replica checks whether the resume revision belongs to this cluster's history.
     pub(super) opening: bool,
-    /// Everything up to here was sent.
+    /// All events up to this revision have been sent.
     pub(super) cursor: u64,
-    /// The broker knows that it has everything up to here.
+    /// The revision up to which the broker knows that it has all events.
     pub(super) told: u64,
     pub(super) progress_due: bool,
     pub(super) wants_snapshot: bool,
     pub(super) sending: Option<Sending>,
-    /// A grant whose progress frame is out.
+    /// A grant to send next. The progress message that must precede it has been sent.
     pub(super) granted: Option<Grant>,
-    /// This node was removed at a revision; the stream ends then, at the latest.
+    /// If the node was removed: the revision of the removal, and the deadline for closing the stream.
     pub(super) removed: Option<(u64, Time)>,
     pub(super) room: u32,
 }
 
 impl Watcher {
-    /// All that a leader who knows nothing must be told.
+    /// Returns the messages that bring a new leader up to date on this broker.
     pub(super) fn standing(&self) -> Vec<PeerSays> {
         let ack = Acknowledgement {
             cuts: self.cuts.clone(),
@@ -100,7 +100,7 @@ impl Watcher {
         }
     }
 
-    /// The leader's answer to a renewal of this process; whether it is one.
+    /// Queues a grant. Returns false if it does not match a pending renewal of this process.
     fn take(&mut self, grant: Grant) -> bool {
         let asked = self.renewals.iter().any(|renew| renew.sequence == grant.sequence);
         if !asked || grant.incarnation != self.incarnation {
@@ -114,7 +114,7 @@ impl Watcher {
         true
     }
 
-    /// The next grant that presupposes no event after `sent`.
+    /// Takes the next grant that depends on no event after revision `sent`.
     pub(super) fn next_grant(&mut self, sent: u64) -> Option<Grant> {
         let ready = self.grants.iter().position(|grant| grant.commit <= sent)?;
         self.grants.remove(ready)
@@ -122,13 +122,13 @@ impl Watcher {
 }
 
 impl Replica {
-    /// Somebody opened a stream.
+    /// Handles a newly opened stream.
     pub(super) fn opened(&mut self, engine: &mut Engine, _from: Address, stream: u64, hello: &Hello) {
         let Hello::Watch { node, incarnation, revision } = *hello else {
             return self.accept_liaison(engine, stream);
         };
-        // `access/mod.rs`: by this replica's own state.
-        if query::node(&self.machine.store, NodeId(node)).expect("the rows are sound").is_none() {
+        // As in `access/mod.rs`, authorize the node against this replica's own state.
+        if query::node(&self.machine.store, NodeId(node)).expect("the rows are valid").is_none() {
             return engine.hang_up(self.address(), stream);
         }
         let cursor = if engine.has(Fault::ResumeSkips) && revision > 0 { revision + 1 } else { revision };
@@ -164,8 +164,8 @@ impl Replica {
         self.pump(engine, stream);
     }
 
-    /// It is known now whether a resume point ahead of this replica is one of this history. Where nobody can tell, it
-    /// is taken as given.
+    /// Starts a stream whose resume revision was ahead of this replica. If it is also ahead of the read index
+    /// `barrier`, the broker gets a snapshot. Without a read index, the revision is trusted.
     pub(super) fn begin(&mut self, engine: &mut Engine, stream: u64, barrier: Option<u64>) {
         let Some(watcher) = self.watchers.get_mut(&stream) else { return };
         watcher.opening = false;
@@ -186,7 +186,7 @@ impl Replica {
         self.end_if_removed(engine, stream);
     }
 
-    /// A grant for a broker that this replica serves.
+    /// Delivers a grant to a broker that this replica serves.
     pub(super) fn grant(&mut self, engine: &mut Engine, grant: Grant) {
         let Some(stream) = self.stream_of.get(&grant.node).copied() else { return };
         if self.watchers.get_mut(&stream).is_some_and(|watcher| watcher.take(grant)) {
@@ -212,7 +212,7 @@ impl Replica {
         self.pump(engine, stream);
     }
 
-    /// This side ends a broker's stream.
+    /// Closes a broker's stream.
     pub(super) fn close(&mut self, engine: &mut Engine, stream: u64) {
         engine.hang_up(self.address(), stream);
         self.forget_watcher(stream);
@@ -226,13 +226,13 @@ impl Replica {
         }
     }
 
-    /// The other side ended a stream, or it broke.
+    /// Handles a stream that broke or that the other side closed.
     pub(super) fn closed(&mut self, engine: &mut Engine, stream: u64) {
         self.forget_watcher(stream);
         self.liaison_closed(engine, stream);
     }
 
-    /// The process ended.
+    /// Discards the in-memory state of a crashed process.
     pub(super) fn forget_streams(&mut self, plan: &Plan) {
         self.watchers.clear();
         self.stream_of.clear();

@@ -1,4 +1,4 @@
-//! What devices do next.
+//! The behavior of the simulated devices.
 
 use super::World;
 use crate::broker::Arrival;
@@ -6,11 +6,11 @@ use crate::clients::State;
 use crate::clock::{MILLISECOND, SECOND, Time};
 use crate::packet::{Address, Timer, Told};
 
-/// A device that is not let in within this time tries elsewhere.
+/// A device that is not accepted within this time gives up and reconnects.
 const PATIENCE: Time = 3 * SECOND;
 
 impl World {
-    /// It is time for a device to do something.
+    /// Performs a device's next action.
     pub(super) fn device_due(&mut self, device: usize) {
         match self.devices[device].state {
             State::Idle => self.connect(device),
@@ -35,7 +35,7 @@ impl World {
             .unwrap_or_else(|| u8::try_from(engine.chance.index(self.brokers.len())).expect("few brokers"));
         let Some(life) = engine.alive(Address::Broker(seat)) else { return self.rest(device) };
         let wallet = &self.devices[device].wallet;
-        // Mostly the newest; an old one now and then.
+        // Usually present the newest credential, and occasionally an older one.
         let place =
             if engine.chance.percent(75) { wallet.len() - 1 } else { engine.chance.index(wallet.len()) };
         let evidence = wallet[place].clone();
@@ -46,7 +46,7 @@ impl World {
         self.brokers[usize::from(seat)].arrive(engine, arrival);
     }
 
-    /// Leaves a broker, or gives up to get in.
+    /// Disconnects from a broker, or abandons a connection attempt.
     fn abandon(&mut self, device: usize, broker: u8, life: u32, attempt: u64) {
         if self.engine.alive(Address::Broker(broker)) == Some(life) {
             let delay = self.engine.chance.between(50, 2 * MILLISECOND);
@@ -61,7 +61,7 @@ impl World {
         self.engine.after(pause, Address::World, Timer::Device(device));
     }
 
-    /// A broker answered a device; or the device's patience is over.
+    /// Handles a notification from a broker, or the device's connect timeout.
     pub(super) fn device_told(&mut self, device: usize, attempt: u64, told: Told) {
         match (self.devices[device].state, told) {
             (State::Connecting { broker, life, attempt: asked }, Told::Accepted { number })

@@ -11,20 +11,19 @@ use crate::clock::{MILLISECOND, SECOND, Time};
 use crate::oracle::{Fact, Known, actor};
 use crate::packet::{Address, Packet, Request, Response, Timer};
 
-/// Between two attempts.
+/// The delay between join attempts.
 const PAUSE: Time = 200 * MILLISECOND;
 
-/// For an answer.
 const PATIENCE: Time = 3 * SECOND;
 
-/// Calls under way, and the brokers that wait for them.
+/// The join calls in flight, each with the slot of the broker that made it.
 #[derive(Debug, Default)]
 pub(super) struct Joins {
     calls: BTreeMap<u64, u8>,
 }
 
 impl World {
-    /// A broker's process that was here is gone for good, and so is its node.
+    /// Records that the broker process at `slot` has exited and that its node will never return.
     pub(super) fn give_up_node(&mut self, seat: u8) {
         let node = self.brokers[usize::from(seat)].node;
         self.book.nodes.retain(|known| *known != node);
@@ -32,7 +31,7 @@ impl World {
         self.successors.unlock(seat, node);
     }
 
-    /// A broker asks to join; its process begins when it has.
+    /// Sends a join request for a broker. Its process starts once the join succeeds.
     pub(super) fn join(&mut self, seat: u8) {
         let what = Rc::new(join(seat, self.book.number()));
         let call = self.engine.name();
@@ -49,7 +48,7 @@ impl World {
         self.join_answered(call, Some(Response::NotDone));
     }
 
-    /// `None`: no answer came.
+    /// Handles the response to a join. `None` means that the call timed out.
     pub(super) fn join_answered(&mut self, call: u64, response: Option<Response>) {
         self.successors.answered(call, response.as_ref());
         let Some(seat) = self.joins.calls.remove(&call) else { return };
@@ -65,7 +64,7 @@ impl World {
         match known {
             Known::Done(outcome) => {
                 totals.acknowledged += 1;
-                return self.begin_broker(seat, outcome.node.expect("a join gives a number").0);
+                return self.begin_broker(seat, outcome.node.expect("a join assigns a node ID").0);
             }
             Known::Refused { .. } => totals.refused += 1,
             Known::NotDone => totals.not_done += 1,
@@ -82,7 +81,7 @@ impl World {
         self.start_broker(seat);
     }
 
-    /// A broker's process begins again as the node that it was.
+    /// Restarts a broker process with its previous node identity.
     pub(super) fn restart_broker(&mut self, seat: u8) {
         let (node, clock) = {
             let before = &self.brokers[usize::from(seat)];
@@ -97,7 +96,7 @@ impl World {
         self.brokers[usize::from(seat)].start(&mut self.engine);
     }
 
-    /// Brokers that know that they were removed end, and join anew.
+    /// Stops the brokers that have learned of their removal, and makes them join as new nodes.
     pub(super) fn rejoin_removed(&mut self) {
         for seat in 0..self.engine.plan.brokers {
             let broker = &self.brokers[usize::from(seat)];

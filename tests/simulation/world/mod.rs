@@ -1,4 +1,4 @@
-//! The world of one seed: all processes, everybody who uses them, and the trouble that they are in.
+//! The simulated cluster of one run: its processes, clients and disruptions.
 
 mod devices;
 mod joins;
@@ -25,10 +25,9 @@ use crate::plan::Plan;
 use crate::replica::Replica;
 use crate::totals::Totals;
 
-/// How often the world is looked at as a whole.
+/// The interval between checks of the whole cluster.
 const SURVEY: Time = 100 * MILLISECOND;
 
-/// Everything.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) engine: Engine,
@@ -41,24 +40,24 @@ pub(crate) struct World {
     joins: Joins,
     successors: Successors,
     replacement: Option<Replacement>,
-    /// The highest number that was given to a replica.
+    /// The highest Raft ID assigned to a replica so far.
     last_replica: u64,
     truth: Truth,
     history: History,
     invariants: Invariants,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
     pub(crate) hash: u64,
     pub(crate) totals: Totals,
     pub(crate) broken: Option<Broken>,
-    /// The last lines of the trace, where they were asked for.
+    /// The last lines of the trace. Empty unless the run was verbose.
     pub(crate) lines: Vec<String>,
 }
 
-/// Runs a seed to its end.
+/// Runs one seed to completion.
 pub(crate) fn run(seed: u64, fault: Option<Fault>, verbose: bool) -> Report {
     let mut world = World::new(seed, fault, verbose);
     let broken = world.live().err();
@@ -71,8 +70,8 @@ fn clock(engine: &mut Engine) -> Clock {
     let rate = Plan::rate(&mut engine.chance);
     let boot = engine.chance.between(0, 1_000_000 * SECOND);
     let wall = crate::clients::START.0 + engine.chance.below(3_600_000);
-    let ahead = i64::try_from(wall).expect("before the end of time")
-        - i64::try_from(boot / MILLISECOND).expect("small");
+    let ahead = i64::try_from(wall).expect("the time fits in 64 bits")
+        - i64::try_from(boot / MILLISECOND).expect("the value is small");
     Clock::new(boot, rate, ahead)
 }
 
@@ -180,12 +179,12 @@ impl World {
                 self.report_exits();
                 return self.survey();
             }
-            other => unreachable!("{other:?} is not the world's"),
+            other => unreachable!("unexpected event for the world: {other:?}"),
         }
         Ok(())
     }
 
-    /// Shows what happened to the oracle and to every invariant.
+    /// Passes the pending observations to the oracle and to every invariant.
     fn judge(&mut self) -> Result<(), Broken> {
         let mut facts = std::mem::take(&mut self.engine.facts);
         for fact in facts.drain(..) {

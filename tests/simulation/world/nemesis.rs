@@ -1,4 +1,4 @@
-//! The trouble: what breaks, and when it is mended.
+//! Starts random disruptions and repairs them later.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::clock::{MILLISECOND, SECOND};
 use crate::packet::{Address, Timer};
 use crate::plan::Havoc;
 
-/// What undoes a trouble.
+/// The action that ends a disruption.
 #[derive(Clone, Debug)]
 enum Undo {
     Unblock(Vec<(Address, Address)>),
@@ -17,16 +17,16 @@ enum Undo {
     Fast(Vec<(Address, Address)>),
 }
 
-/// Troubles that are not undone.
+/// The disruptions that have not been repaired yet.
 #[derive(Debug, Default)]
 pub(super) struct Nemesis {
     open: BTreeMap<u64, Undo>,
-    /// There is to be no more of it.
+    /// Set once no more disruptions may start.
     pub(super) retired: bool,
 }
 
 impl World {
-    /// Something breaks.
+    /// Starts a random disruption and schedules the next one.
     pub(super) fn trouble(&mut self) {
         if self.nemesis.retired || self.engine.plan.havoc.is_empty() {
             return;
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// What breaks is mended after a while: soon mostly, or as late as leases and graces end.
+    /// Schedules a repair. Most happen soon, but some late enough for leases and grace periods to expire.
     fn undo_later(&mut self, undo: Undo) {
         let trouble = self.engine.name();
         self.nemesis.open.insert(trouble, undo);
@@ -146,13 +146,13 @@ impl World {
         }
     }
 
-    /// Everything that is broken is mended, and nothing breaks any more.
+    /// Repairs all disruptions and prevents new ones.
     pub(super) fn mend(&mut self) {
         self.nemesis.retired = true;
         let open: Vec<u64> = self.nemesis.open.keys().copied().collect();
         open.into_iter().for_each(|trouble| self.undo(trouble));
         self.engine.unblock_all();
-        // Nobody is fresh where a renewal takes longer than a lease.
+        // No lease can stay fresh if a renewal takes longer than the lease itself.
         self.engine.plan.delay = (100, 2 * MILLISECOND);
         self.engine.plan.lost_permille = 0;
         self.engine.plan.preempted_permille = 0;
@@ -214,7 +214,7 @@ impl World {
         self.undo_later(Undo::Start(address));
     }
 
-    /// As the node that it was, if its certificate is in files; else it joins anew.
+    /// Restarts a broker as the same node if it stored its certificate on disk, or else as a new node.
     fn start_again(&mut self, seat: u8) {
         if self.engine.alive(Address::Broker(seat)).is_some() {
             return;
@@ -235,7 +235,7 @@ impl World {
         }
     }
 
-    /// The machine is stopped, and its clock with it.
+    /// Freezes a random machine, including its clocks.
     fn freeze(&mut self) {
         let address = self.any_process();
         if self.engine.alive(address).is_none() || self.engine.is_paused(address) {

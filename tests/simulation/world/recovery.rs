@@ -1,4 +1,4 @@
-//! All trouble ends: then everything must recover.
+//! The final phase of a run: the disruptions stop and the cluster must recover.
 
 use revoq_credentials::{Operation, StaleGrace};
 use revoq_lease::Permitted;
@@ -10,14 +10,14 @@ use crate::clock::{MILLISECOND, SECOND, Time};
 use crate::invariants::{Broken, unrecovered};
 use crate::packet::{Address, Timer};
 
-/// How often it is looked at.
 const LOOK: Time = 50 * MILLISECOND;
 
-/// Beyond lease and grace: elections, pauses of brokers, an administrator's patience.
+/// The time allowed in addition to leases and grace periods, for elections, broker backoff and administrator
+/// timeouts.
 const PATIENCE: Time = 25 * SECOND;
 
 impl World {
-    /// Mends everything, and waits until everything has recovered.
+    /// Repairs all disruptions and waits until the cluster has recovered.
     pub(super) fn recover(&mut self) -> Result<(), Broken> {
         self.mend();
         for seat in 0..self.engine.plan.replicas {
@@ -42,7 +42,7 @@ impl World {
         outcome
     }
 
-    /// Nodes that were removed and were not told so: their operators end them.
+    /// Stops and rejoins the brokers that were removed but never notified, as an operator would.
     fn end_removed(&mut self) {
         let nodes = self.truth.latest().nodes.clone();
         for seat in 0..self.engine.plan.brokers {
@@ -55,13 +55,14 @@ impl World {
         }
     }
 
-    /// A broker that begins again is fresh soon, and stays so; as all others do.
+    /// Checks that a restarted broker soon gets a fresh lease, and that all brokers then stay fresh.
     fn begin_again(&mut self) -> Result<(), Broken> {
         self.engine.stop(Address::Broker(0), false);
         self.restart_broker(0);
         self.judge()?;
         self.wait()?;
-        // One that joins meanwhile has its first lease to come, and a change whose outcome was unknown may remove one.
+        // Check only established members: a broker that joins meanwhile has no lease yet, and a change with
+        // an unknown outcome may still remove one.
         let members: Vec<_> = self.brokers.iter().map(|broker| (broker.seat, broker.node)).collect();
         let end = self.engine.now + 2 * SECOND;
         while self.engine.now < end {
@@ -74,7 +75,7 @@ impl World {
             };
             let stale = self.brokers.iter().find(stale);
             if let Some(broker) = stale {
-                let how = format!("broker {} does not stay fresh", broker.seat);
+                let how = format!("the lease of broker {} did not stay fresh", broker.seat);
                 return Err(Broken { invariant: "recovered", how });
             }
         }
@@ -100,7 +101,7 @@ impl World {
             if self.engine.now >= end {
                 return Err(Broken { invariant: "recovered", how: lack });
             }
-            // A change whose outcome was unknown may have removed one that no stream tells so.
+            // A change with an unknown outcome may have removed a broker that has no stream to notify it.
             if self.engine.now + PATIENCE / 2 >= end {
                 self.end_removed();
             }
@@ -108,7 +109,7 @@ impl World {
         }
     }
 
-    /// A change passes, with its fence.
+    /// Checks that a change is acknowledged, and waits for its fence if one was requested.
     fn change(&mut self, operation: Operation) -> Result<(), Broken> {
         let before = self.engine.totals;
         let text = format!("{operation:?}");
@@ -121,7 +122,7 @@ impl World {
         Ok(())
     }
 
-    /// A device that is permitted connects to each broker, publishes there, and hears what others publish.
+    /// Checks that a permitted device can connect to each broker, publish there and receive messages.
     fn connect_everywhere(&mut self) -> Result<(), Broken> {
         let first = self.devices.len();
         for seat in 0..self.engine.plan.brokers {
@@ -140,7 +141,7 @@ impl World {
                 let states: Vec<_> = self.devices[first..].iter().map(|device| device.state).collect();
                 return Err(Broken {
                     invariant: "recovered",
-                    how: format!("not everywhere connected: {states:?}"),
+                    how: format!("some devices could not connect: {states:?}"),
                 });
             }
             self.run_until(self.engine.now + LOOK)?;
@@ -149,7 +150,7 @@ impl World {
         self.run_until(self.engine.now + SECOND)?;
         let passed = self.engine.totals.passed - before;
         if passed < 4 * u64::from(self.engine.plan.brokers) {
-            return Err(Broken { invariant: "recovered", how: format!("only {passed} packets pass") });
+            return Err(Broken { invariant: "recovered", how: format!("only {passed} packets passed") });
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! A replica that lost its disk is taken from the group, and another takes its place, empty: it is sent the state, and
-//! has a vote when it has come as far as the others.
+//! Replaces a replica that lost its disk. The old member is removed from the Raft group. An empty replica
+//! joins as a learner, receives the state and becomes a voter once it has caught up.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use crate::packet::Address;
 use crate::raft::{Members, Position};
 use crate::replica::{Image, Replica};
 
-/// Which replica takes whose place.
+/// A replacement in progress, with the Raft IDs of the old and the new replica.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Replacement {
     seat: u8,
@@ -20,7 +20,7 @@ pub(super) struct Replacement {
 }
 
 impl World {
-    /// The replica at `seat` is lost with its disk.
+    /// Destroys the replica at `slot`, including its disk, and starts an empty one.
     pub(super) fn replace(&mut self, seat: u8) {
         let lost = &mut self.replicas[usize::from(seat)];
         lost.crash(&mut self.engine, true);
@@ -40,7 +40,7 @@ impl World {
         self.replacement.is_some_and(|replacement| replacement.seat == seat)
     }
 
-    /// Takes the next step, if there is a leader that can.
+    /// Performs the next membership change of the replacement, if a leader is running.
     pub(super) fn go_on_replacing(&mut self) {
         let Some(Replacement { seat, old, new }) = self.replacement else { return };
         let engine = &mut self.engine;

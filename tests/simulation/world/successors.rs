@@ -1,5 +1,5 @@
-//! Brokers that report the exit of their predecessors. Models `identity/predecessors.rs` of broker-node/broker and
-//! `Api::remove_exited` of control-plane/control.
+//! Brokers that report the exit of their predecessors. Models `identity/predecessors.rs` of
+//! broker-node/broker and `Api::remove_exited` of control-plane/control.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -15,11 +15,12 @@ use crate::replica::SUCCESSOR;
 
 const ANSWER_TIMEOUT: Time = SECOND;
 
-/// The runtime directories of all brokers. They survive crashes, so a report that fails is repeated by a later process.
+/// The runtime directories of all brokers. They survive crashes, so a report that fails is repeated by a
+/// later process.
 #[derive(Debug, Default)]
 pub(super) struct Successors {
     is_enabled: bool,
-    /// The seat and the node of each unlocked exit proof.
+    /// The slot and the node of each unlocked exit proof.
     proofs: BTreeSet<(u8, u64)>,
     /// The proofs that are being reported, by call.
     calls: BTreeMap<u64, (u8, u64)>,
@@ -49,7 +50,7 @@ impl Successors {
 }
 
 impl World {
-    /// Fault only: a broker that has joined takes every node with its name for a predecessor.
+    /// Injects `TrustsNames`: a broker that has joined treats every node with its name as a predecessor.
     pub(super) fn trust_names(&mut self, seat: u8) {
         if self.engine.has(Fault::TrustsNames) && !self.nemesis.retired {
             let others = self.brokers.iter().filter(|other| other.seat != seat);

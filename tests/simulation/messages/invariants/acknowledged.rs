@@ -1,5 +1,5 @@
-//! A PUBLISH above QoS 0 that was acknowledged reaches each kept session whose SUBACK had left before it came,
-//! or is counted among those that made way.
+//! An acknowledged QoS 1 or 2 PUBLISH reaches every persistent session whose SUBACK was sent before the
+//! PUBLISH arrived, unless it is counted as dropped from a full queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,13 @@ use crate::messages::letter::TENANTS;
 
 #[derive(Debug, Default)]
 pub(super) struct Acknowledged {
-    /// Counts what happened.
+    /// A logical clock that counts observations.
     time: u64,
-    /// When each letter came to a node first.
+    /// When each message first reached a node.
     came: BTreeMap<u64, u64>,
     acknowledged: BTreeSet<u64>,
     subscriptions: Subscriptions,
-    /// Clients and letters.
+    /// Pairs of client index and message ID.
     delivered: BTreeSet<(usize, u64)>,
 }
 
@@ -49,11 +49,11 @@ impl Invariant for Acknowledged {
             };
             missing.extend(self.acknowledged.iter().filter(is_missing).map(|letter| (client, *letter)));
         }
-        let sums = |tenant: &&str| query::sums(&scene.log.rows, tenant).expect("rows in memory are read");
+        let sums = |tenant: &&str| query::sums(&scene.log.rows, tenant).expect("in-memory reads cannot fail");
         let dropped: u64 = TENANTS.iter().map(|tenant| sums(tenant).dropped).sum();
-        // A message that makes way in one queue is missed by everybody who waits by that.
+        // A message that is dropped from one queue is missed by every subscriber of that queue.
         let is_excused = missing.len() as u64 <= dropped * scene.clients.len() as u64;
         let (client, letter) = missing.first().filter(|_| !is_excused)?;
-        Some(format!("client {client} never gets letter {letter}, {:?}", scene.stage.letter(*letter)))
+        Some(format!("client {client} never received message {letter}, {:?}", scene.stage.letter(*letter)))
     }
 }

@@ -1,4 +1,4 @@
-//! Each command of a broker node is applied once, in order: so a message of QoS 2 is stored once.
+//! Each command of a broker node is applied once and in order, so a QoS 2 message is stored once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::messages::letter::number;
 
 #[derive(Debug, Default)]
 pub(super) struct AppliedOnce {
-    /// The last command of each process that was answered.
+    /// The sequence number of the last answered command of each process.
     last: BTreeMap<Process, u64>,
     stored: BTreeSet<u64>,
 }
@@ -27,13 +27,13 @@ impl Invariant for AppliedOnce {
                 Effect::Stored { message, .. } => {
                     let letter = number(message);
                     if scene.stage.letter(letter).qos == 2 && !self.stored.insert(letter) {
-                        return Err(format!("letter {letter} is stored again"));
+                        return Err(format!("message {letter} was stored twice"));
                     }
                 }
                 Effect::Answer { to: Some(to), number, .. } => {
                     let last = self.last.entry(*to).or_default();
                     if *number > *last + 1 {
-                        return Err(format!("{to:?}: command {number} comes behind {last}"));
+                        return Err(format!("{to:?}: command {number} directly follows command {last}"));
                     }
                     *last = (*last).max(*number);
                 }

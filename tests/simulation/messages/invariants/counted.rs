@@ -1,4 +1,5 @@
-//! Each message that waits stands in a queue, and each queue's messages are there; the sums are true; and what everybody has is gone.
+//! Every stored message is in a queue, and every queued message is stored. The tenants' counters are correct.
+//! A message is deleted once all subscribers have received it.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::messages::letter::TENANTS;
 #[derive(Debug, Default)]
 pub(super) struct Counted;
 
-/// The ends of the keys of a tenant's table: what stands behind its letter.
+/// Returns the keys of one of a tenant's tables, without the tenant and table prefix.
 fn keys<'a>(rows: &'a MemoryStore, tenant: &str, table: u8) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let prefix = [tenant.as_bytes(), &[0, table]].concat();
     rows.rows().filter_map(move |(key, _)| key.strip_prefix(&prefix[..]))
@@ -23,7 +24,7 @@ fn last_eight(key: &[u8]) -> &[u8] {
 
 impl Invariant for Counted {
     fn name(&self) -> &'static str {
-        "counted"
+        "queue_accounting"
     }
 
     fn survey(&mut self, scene: &Scene<'_>) -> Result<(), String> {
@@ -32,12 +33,12 @@ impl Invariant for Counted {
             let messages: BTreeSet<&[u8]> = keys(rows, tenant, b'M').collect();
             let queued: BTreeSet<&[u8]> = keys(rows, tenant, b'Q').map(last_eight).collect();
             if messages != queued {
-                return Err(format!("{tenant}: {} messages, {} in queues", messages.len(), queued.len()));
+                return Err(format!("{tenant}: {} messages stored, {} queued", messages.len(), queued.len()));
             }
-            let sums = query::sums(rows, tenant).expect("rows in memory are read");
+            let sums = query::sums(rows, tenant).expect("in-memory reads cannot fail");
             let counted = (messages.len() as u64, keys(rows, tenant, b'S').count() as u64);
             if (sums.queued, sums.sessions) != counted {
-                return Err(format!("{tenant}: {sums:?}, but there are {counted:?}"));
+                return Err(format!("{tenant}: {sums:?}, but (messages, sessions) is {counted:?}"));
             }
         }
         Ok(())
@@ -48,6 +49,6 @@ impl Invariant for Counted {
         TENANTS
             .into_iter()
             .find(has_left)
-            .map(|tenant| format!("messages of {tenant} are left that everybody has"))
+            .map(|tenant| format!("tenant {tenant} still stores messages that were fully delivered"))
     }
 }

@@ -1,4 +1,4 @@
-//! Between kept sessions a message of QoS 2 comes exactly once, whatever dies.
+//! A QoS 2 message between persistent sessions is delivered exactly once, whichever processes fail.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use crate::messages::fact::Fact;
 
 #[derive(Debug, Default)]
 pub(super) struct ExactlyOnce {
-    /// Clients and letters.
+    /// Pairs of client index and message ID.
     delivered: BTreeSet<(usize, u64)>,
 }
 
@@ -19,7 +19,7 @@ impl Invariant for ExactlyOnce {
     fn check(&mut self, fact: &Fact, _scene: &Scene<'_>) -> Result<(), String> {
         match fact {
             Fact::Delivered { client, letter, qos: 2 } if !self.delivered.insert((*client, *letter)) => {
-                Err(format!("client {client} gets letter {letter} again"))
+                Err(format!("client {client} received message {letter} twice"))
             }
             _ => Ok(()),
         }

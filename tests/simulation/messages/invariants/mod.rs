@@ -1,4 +1,4 @@
-//! What always holds, one promise a file.
+//! The invariants of the message log simulation, one per file.
 
 mod acknowledged;
 mod apart;
@@ -24,7 +24,7 @@ use super::replica::Replica;
 use super::stage::Stage;
 use crate::invariants::Broken;
 
-/// Everything, as it is when something happened.
+/// The state of the whole simulation, as the invariants see it.
 #[derive(Clone, Copy)]
 pub(super) struct Scene<'a> {
     pub(super) stage: &'a Stage,
@@ -34,33 +34,32 @@ pub(super) struct Scene<'a> {
     pub(super) clients: &'a [Client],
 }
 
-/// A promise that is held against everything that happens.
+/// A property that must hold throughout every run.
 pub(super) trait Invariant: fmt::Debug {
-    /// Its file's name.
+    /// Returns the invariant's name, which matches its file name.
     fn name(&self) -> &'static str;
 
-    /// Something happened.
+    /// Checks an observation.
     fn check(&mut self, _fact: &Fact, _scene: &Scene<'_>) -> Result<(), String> {
         Ok(())
     }
 
-    /// Time passed.
+    /// Checks the whole cluster periodically.
     fn survey(&mut self, _scene: &Scene<'_>) -> Result<(), String> {
         Ok(())
     }
 
-    /// What is still to come before everything is over.
+    /// Describes something that must still happen before the run can end, if there is anything.
     fn lacks(&self, _scene: &Scene<'_>) -> Option<String> {
         None
     }
 
-    /// Everything is over.
+    /// Checks the final state of the run.
     fn end(&mut self, _scene: &Scene<'_>) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// All of them.
 #[derive(Debug)]
 pub(super) struct Invariants(Vec<Box<dyn Invariant>>);
 
@@ -94,7 +93,7 @@ impl Invariants {
         self.each(|invariant| invariant.end(scene))
     }
 
-    /// The first thing that is still to come.
+    /// Returns the first condition for ending the run that is not met yet.
     pub(super) fn lacks(&self, scene: &Scene<'_>) -> Option<Broken> {
         let mut lacks = self.0.iter().map(|invariant| (invariant.name(), invariant.lacks(scene)));
         lacks.find_map(|(invariant, how)| Some(Broken { invariant, how: how? }))

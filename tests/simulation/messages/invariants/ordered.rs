@@ -1,7 +1,7 @@
-//! First deliveries keep the order of publisher, topic and QoS.
+//! First deliveries preserve the publishing order for each publisher, topic and QoS.
 //!
-//! A message of QoS 1 may be published again. Who subscribed between the two, or lost the first to a full queue, has it behind later
-//! ones: that is no disorder.
+//! A publisher may resend a QoS 1 message. A client that subscribed between the two copies, or lost the first
+//! to a full queue, receives it after later messages. That is not a violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,13 @@ use crate::messages::fact::Fact;
 
 #[derive(Debug, Default)]
 pub(super) struct Ordered {
-    /// Counts what happened.
+    /// A logical clock that counts observations.
     time: u64,
-    /// When each letter came to a node first.
+    /// When each message first reached a node.
     came: BTreeMap<u64, u64>,
     subscriptions: Subscriptions,
     delivered: BTreeSet<(usize, u64)>,
-    /// The last letter that a client has of a publisher's session, by topic and QoS.
+    /// The last message that each client received, by publisher, publisher's session, topic and QoS.
     last: BTreeMap<(usize, usize, u64, u8, u8), u64>,
 }
 
@@ -44,7 +44,7 @@ impl Invariant for Ordered {
         match standing
             .any(|(by, topic, since)| (by, topic) == (client, of.topic) && since < self.came[&letter])
         {
-            true => Err(format!("client {client} gets letter {letter} behind {last}")),
+            true => Err(format!("client {client} received message {letter} after message {last}")),
             false => Ok(()),
         }
     }

@@ -1,4 +1,4 @@
-//! A kept session ends only if its client, its time or its credential ends it.
+//! A persistent session ends only if its client ends it, it expires or its credential is purged.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ use crate::messages::people;
 
 #[derive(Debug, Default)]
 pub(super) struct Present {
-    /// By client.
+    /// The session number of each client.
     sessions: BTreeMap<usize, Position>,
 }
 
-/// Whether an entry may end the session of a client.
+/// Returns whether an entry is allowed to end a client's session.
 fn may_end(entry: &bytes::Bytes, client: usize) -> bool {
     let name = people::name(client);
     commands(entry).iter().any(|(_, _, command)| match command {
@@ -28,18 +28,18 @@ fn may_end(entry: &bytes::Bytes, client: usize) -> bool {
 
 impl Invariant for Present {
     fn name(&self) -> &'static str {
-        "present"
+        "session_persistence"
     }
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
         let Fact::Committed { entry, .. } = fact else { return Ok(()) };
         for client in (0..scene.clients.len()).filter(|client| people::is_kept(*client)) {
             let stored =
-                query::session(&scene.log.rows, &people::name(client)).expect("rows in memory are read");
+                query::session(&scene.log.rows, &people::name(client)).expect("in-memory reads cannot fail");
             let number = stored.map(|stored| stored.number);
             let before = self.sessions.get(&client).copied();
             if before.is_some() && before != number && !may_end(entry, client) {
-                return Err(format!("the session of client {client} is gone"));
+                return Err(format!("the session of client {client} was lost"));
             }
             match number {
                 Some(number) => _ = self.sessions.insert(client, number),

@@ -1,4 +1,4 @@
-//! Once a credential is purged no row of it is left, and none comes back.
+//! Once a credential is purged, no row refers to it, then or later.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +34,8 @@ impl Invariant for Purged {
         }
         for fingerprint in &self.ended {
             let (from, to) = prefix([&[0, b'K'], &fingerprint.0[..]].concat());
-            if !scene.log.rows.scan(&from, &to, 1).expect("rows in memory are read").is_empty() {
-                return Err(format!("a session uses {fingerprint:?}"));
+            if !scene.log.rows.scan(&from, &to, 1).expect("in-memory reads cannot fail").is_empty() {
+                return Err(format!("a session still uses the purged credential {fingerprint:?}"));
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! All replicas come to the same rows, also one that begins anew; and each broker node knows what kept sessions want.
+//! All replicas converge on the same rows, as does a replay of the whole log. Every broker node learns the
+//! filters of the persistent sessions.
 
 use revoq_message_log::apply;
 use revoq_rows::MemoryStore;
@@ -22,23 +23,23 @@ impl Invariant for SameRows {
             .nodes
             .iter()
             .find(is_other)
-            .map(|node| format!("node {} knows {:?}", node.seat, node.table.known))
+            .map(|node| format!("node {} has outdated filters: {:?}", node.seat, node.table.known))
     }
 
     fn end(&mut self, scene: &Scene<'_>) -> Result<(), String> {
         let is_behind = |replica: &&Replica| replica.rows != scene.log.rows;
         if let Some(replica) = scene.replicas.iter().find(is_behind) {
-            return Err(format!("replica {} has other rows", replica.seat));
+            return Err(format!("the rows of replica {} differ from the log's", replica.seat));
         }
-        // That takes as long as the run has: not each time.
+        // A replay takes as long as the run itself, so only do it in about one run in four.
         if !scene.log.committed().is_multiple_of(4) {
             return Ok(());
         }
         let mut anew = MemoryStore::new();
         for (index, committed) in (1..).zip(&scene.log.entries) {
-            let applied = apply(&anew, index, &committed.entry).expect("rows in memory are read");
+            let applied = apply(&anew, index, &committed.entry).expect("in-memory reads cannot fail");
             if applied != *committed.applied {
-                return Err(format!("entry {index} comes to something else when it is applied again"));
+                return Err(format!("entry {index} has a different result when it is replayed"));
             }
             anew.commit(&applied.writes);
         }

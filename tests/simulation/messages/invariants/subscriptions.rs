@@ -1,4 +1,4 @@
-//! Subscriptions that clients can count on.
+//! Tracks the subscriptions that clients can rely on.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,17 @@ use revoq_rows::MemoryStore;
 use crate::messages::fact::Fact;
 use crate::messages::people;
 
-/// By session and topic.
+/// Subscriptions by session and topic.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions(BTreeMap<(Position, u8), Subscription>);
 
 #[derive(Clone, Copy, Debug)]
 struct Subscription {
     client: usize,
-    /// Of the last connection that changed it: what an earlier one hears may come later.
+    /// The claim of the last connection that changed the subscription. Observations from an earlier
+    /// connection may arrive later.
     claim: Position,
-    /// When its SUBACK left; `None`: the client may have ended it.
+    /// When the SUBACK was sent, or `None` if the client may have unsubscribed.
     since: Option<u64>,
 }
 
@@ -36,10 +37,10 @@ impl Subscriptions {
         }
     }
 
-    /// Those whose sessions go on: client, topic and since when.
+    /// Returns the client, topic and start time of each subscription whose session still exists.
     pub(super) fn standing(&self, rows: &MemoryStore) -> impl Iterator<Item = (usize, u8, u64)> {
         self.0.iter().filter_map(|((session, topic), known)| {
-            let stored = query::session(rows, &people::name(known.client)).expect("rows in memory are read");
+            let stored = query::session(rows, &people::name(known.client)).expect("in-memory reads cannot fail");
             let goes_on = stored.is_some_and(|stored| stored.number == *session);
             known.since.filter(|_| goes_on).map(|since| (known.client, *topic, since))
         })

@@ -1,4 +1,4 @@
-//! Whoever says that no kept session wants a message knows of every subscription whose SUBACK had left.
+//! A node that acknowledges a message without the log knows every subscription whose SUBACK has been sent.
 
 use super::subscriptions::Subscriptions;
 use super::{Invariant, Scene};
@@ -12,7 +12,7 @@ pub(super) struct Trusted {
 
 impl Invariant for Trusted {
     fn name(&self) -> &'static str {
-        "trusted"
+        "interest_table"
     }
 
     fn check(&mut self, fact: &Fact, scene: &Scene<'_>) -> Result<(), String> {
@@ -23,7 +23,7 @@ impl Invariant for Trusted {
         };
         match self.subscriptions.standing(&scene.log.rows).find(is_it) {
             Some((client, ..)) => {
-                Err(format!("node {node} does not know that client {client} wants {topic}"))
+                Err(format!("node {node} missed the subscription of client {client} to {topic}"))
             }
             None => Ok(()),
         }

@@ -1,5 +1,5 @@
-//! A will fires once for each connection that ends without DISCONNECT, and never while its client is served under a lease. It is then
-//! published once, unless it is denied and the log authorizes wills.
+//! A will fires once for each connection that ends without DISCONNECT, and never while a node with a fresh
+//! lease serves its client. It is then published once, unless it is denied and the log authorizes wills.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,42 +12,42 @@ use crate::messages::letter::{number, number_in};
 use crate::messages::log::commands;
 use crate::messages::people;
 
-/// So long, ms, a DISCONNECT may be under way when the client has another connection already.
+/// How long a DISCONNECT may still be in flight after the client has reconnected, in milliseconds.
 const GOODBYE: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Wills {
-    /// By the claim of the connection.
+    /// The registered wills, by the claim of their connection.
     left: BTreeMap<Position, Left>,
-    /// The last claim of each client id, by tenant and id.
+    /// The last claim on each client ID, by tenant and client ID.
     claims: BTreeMap<(String, String), Position>,
-    /// When a letter fired as a will, ms.
+    /// When each will fired, in milliseconds, by message ID.
     fired: BTreeMap<u64, u64>,
     /// Every position at which a will became pending.
     seen: BTreeSet<Position>,
-    /// Letters that have fired and are not published.
+    /// The IDs of the wills that have fired but have not been published.
     pending: BTreeSet<u64>,
-    /// An earlier entry has enabled [`Rule::AuthorizeWills`].
+    /// Whether an earlier entry has enabled [`UpgradeRule::AuthorizeWills`].
     is_authorizing: bool,
 }
 
-/// A will without delay.
+/// A registered will without a delay.
 #[derive(Clone, Copy, Debug)]
 struct Left {
     letter: u64,
-    /// When another connection took the client id, ms.
+    /// When another connection took over the client ID, in milliseconds.
     taken: Option<u64>,
-    /// The log knows that the connection ended, and how.
+    /// Set once the log knows that the connection ended. True if it ended with DISCONNECT.
     goodbye: Option<bool>,
 }
 
 impl Wills {
-    /// The letter of the will that fires with this effect, if one does.
+    /// Returns the message ID of the will that this effect fires, if any.
     fn follow(&mut self, effect: &Effect, scene: &Scene<'_>) -> Result<Option<u64>, String> {
         match effect {
             Effect::WillPending(position) if self.seen.insert(*position) => {
                 let pending = query::pending_wills(&scene.log.rows, Position(position.0 - 1));
-                let pending = pending.expect("rows in memory are read");
+                let pending = pending.expect("in-memory reads cannot fail");
                 let will = pending.first().filter(|will| will.position == *position);
                 let letter =
                     number_in(&will.ok_or_else(|| format!("no will is pending at {position}"))?.message);
@@ -57,7 +57,7 @@ impl Wills {
             Effect::Will { message, .. } => {
                 let letter = number(message);
                 if self.is_authorizing && people::is_will_denied(letter) {
-                    return Err(format!("will {letter} is denied, and is published"));
+                    return Err(format!("will {letter} is denied, but was published"));
                 }
                 Ok((!self.pending.remove(&letter)).then_some(letter))
             }
@@ -67,7 +67,7 @@ impl Wills {
 
     fn fire(&mut self, letter: u64, time: u64, scene: &Scene<'_>) -> Result<(), String> {
         if self.fired.insert(letter, time).is_some() {
-            return Err(format!("will {letter} fires again"));
+            return Err(format!("will {letter} fired twice"));
         }
         for node in scene.nodes.iter().filter(|node| node.permitted(scene.stage) == Permitted::Fresh) {
             let is_its = |link: &&crate::messages::node::Link| {
@@ -75,16 +75,16 @@ impl Wills {
             };
             let Some(link) = node.links.values().find(is_its) else { continue };
             let stored = query::session(&scene.log.rows, &people::name(link.client));
-            let claim = stored.expect("rows in memory are read").map(|stored| stored.claim);
-            // The session of a credential that has ended is gone before its node hears of it.
+            let claim = stored.expect("in-memory reads cannot fail").map(|stored| stored.claim);
+            // The session of a revoked credential is removed before its node finds out.
             if claim.is_some() && claim == link.session.map(|(_, claim)| claim) {
-                return Err(format!("will {letter} is published, and node {} serves its client", node.seat));
+                return Err(format!("will {letter} fired while node {} serves its client", node.seat));
             }
         }
         Ok(())
     }
 
-    /// A claim that was granted.
+    /// Records a granted claim.
     fn claimed(&mut self, claim: &revoq_message_log::Claim<'_>, position: Position, time: u64) {
         let name = (claim.client.tenant.to_owned(), claim.client.id.to_owned());
         if let Some(left) = self.claims.insert(name, position).and_then(|before| self.left.get_mut(&before)) {
@@ -99,18 +99,18 @@ impl Wills {
         let Some(left) = self.left.get_mut(&detach.claim) else { return Ok(()) };
         left.goodbye.get_or_insert(detach.is_will_void);
         let (taken, published) = (left.taken, self.fired.get(&left.letter));
-        // What came before the next claim had another cause: its node was lost.
+        // A will that fired before the takeover had another cause: its node was lost.
         let is_wrong = taken.is_some_and(|taken| {
             time < taken + GOODBYE && published.is_some_and(|published| *published >= taken)
         });
         if detach.is_will_void && is_wrong {
-            return Err(format!("will {} was published, and its client had said goodbye", left.letter));
+            return Err(format!("will {} was published although its client sent DISCONNECT", left.letter));
         }
         Ok(())
     }
 }
 
-/// The claim that a command came to.
+/// Returns the claim that was granted for a command, if any.
 fn granted(effects: &[Effect], by: Option<Process>, command: u64) -> Option<Position> {
     effects.iter().find_map(|effect| match effect {
         Effect::Answer { to, number, position, outcome: Outcome::Claimed { claim, .. } }
@@ -122,7 +122,7 @@ fn granted(effects: &[Effect], by: Option<Process>, command: u64) -> Option<Posi
     })
 }
 
-/// Whether a command was looked at: one of a process that is gone is not.
+/// Returns whether a command was processed. Commands from a process that has exited are ignored.
 fn is_answered(effects: &[Effect], by: Option<Process>, command: u64) -> bool {
     let is_it = |effect: &Effect| matches!(effect, Effect::Answer { to, number, .. } if (*to, *number) == (by, command));
     effects.iter().any(is_it)
@@ -154,7 +154,7 @@ impl Invariant for Wills {
             let Some(letter) = self.follow(effect, scene)? else { continue };
             self.fire(letter, time, scene)?;
             if purges {
-                // Whatever its client still says comes too late.
+                // After a purge, a later DISCONNECT from the client cannot cancel the will.
                 self.left.retain(|_, left| left.letter != letter);
             }
         }
@@ -163,10 +163,10 @@ impl Invariant for Wills {
         Ok(())
     }
 
-    /// What ended without DISCONNECT left its will.
+    /// Every connection that ended without DISCONNECT must have fired its will.
     fn lacks(&self, _scene: &Scene<'_>) -> Option<String> {
         if let Some(letter) = self.pending.iter().find(|letter| !people::is_will_denied(**letter)) {
-            return Some(format!("will {letter} is allowed, and was never published"));
+            return Some(format!("will {letter} is allowed, but was never published"));
         }
         let is_due = |left: &&Left| match left.goodbye {
             Some(is_goodbye) => !is_goodbye,

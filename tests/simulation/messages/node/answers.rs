@@ -1,4 +1,4 @@
-//! What the leader says, and what replicas read for it.
+//! Handles the leader's messages and the replicas' responses to reads.
 
 use revoq_message_log::query::{Page, Resumed, Waiting};
 use revoq_message_log::{Command, Cursor, Down, Exchange, Heard, Outcome, Position, Up};
@@ -13,7 +13,7 @@ use crate::messages::packet::{Connect, Found, Packet, Reading, Wanted, What};
 use crate::messages::people;
 use crate::messages::stage::Stage;
 
-/// What is to be done when a command is answered.
+/// A command that awaits its response, with the context needed to handle the response.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ask {
     Claim { link: u64, client: usize, connect: Connect },
@@ -57,7 +57,8 @@ impl Node {
                     self.read(stage, link);
                 }
             }
-            // Nobody shares a subscription; and who has lost a client id is asked for on each new stream.
+            // There are no shared subscriptions here, and the node checks for takeovers itself on each new
+            // stream.
             Down::Will { .. } | Down::Members { .. } | Down::Held(_) | Down::HeldAll(_) => {}
             Down::Grant { sequence, lease_ms, .. } => {
                 if let Some(sent) = self.renewals.remove(sequence) {
@@ -107,7 +108,7 @@ impl Node {
             (Ask::Sent { link, packet_id }, _) => self.bound(stage, link, packet_id),
             (Ask::Received { link, packet_id }, _) => self.noted(stage, link, packet_id),
             (Ask::Progress(_) | Ask::Nothing, _) => {}
-            (ask, outcome) => unreachable!("{ask:?} came to {outcome:?}"),
+            (ask, outcome) => unreachable!("unexpected outcome for {ask:?}: {outcome:?}"),
         }
     }
 
@@ -136,7 +137,8 @@ impl Node {
                 self.refuse(stage, link);
             }
             (Some(_), _) => self.refuse(stage, link),
-            // Its client has gone meanwhile. A session that it does not know of must not be there when it comes back.
+            // The client has disconnected meanwhile. It must not find a session that it never knew about when
+            // it reconnects.
             (None, Outcome::Claimed { claim, is_present, .. }) => {
                 let expiry_s = if is_present { connect.expiry_s } else { 0 };
                 self.detach(client, &Connect { expiry_s, ..connect }, claim, true);
@@ -159,12 +161,13 @@ impl Node {
         Node::tell(stage, link, Packet::Connack { is_present, session });
     }
 
-    /// Reads what the session needs to go on.
+    /// Requests the state needed to resume the session.
     fn resume(&mut self, stage: &mut Stage, link: u64) {
         self.ask(stage, link, Position::START, Wanted::Resumed);
     }
 
-    /// Has some replica read, at its claim or later: what stands before is another connection's.
+    /// Sends a read request. The replica must have applied the connection's claim, because earlier state
+    /// belongs to another connection.
     fn ask(&self, stage: &mut Stage, link: u64, least: Position, wanted: Wanted) {
         let Some(known) = self.links.get(&link) else { return };
         let Some((session, claim)) = known.session else { return };
@@ -201,7 +204,7 @@ impl Node {
         window.cursor = Cursor::reading(Position::START);
         for subscription in resumed.subscriptions {
             let topic = TOPICS.iter().position(|topic| *topic == subscription.filter).expect("a topic");
-            window.subscriptions.insert(u8::try_from(topic).expect("few"), subscription.number);
+            window.subscriptions.insert(u8::try_from(topic).expect("the value is small"), subscription.number);
         }
         let (done, open): (Vec<Exchange>, Vec<Exchange>) =
             resumed.exchanges.into_iter().partition(|exchange| exchange.message.is_none());
@@ -218,11 +221,11 @@ impl Node {
         self.read(stage, link);
     }
 
-    /// The leader sends what comes by these connections' filters from here on.
+    /// Handles the leader's confirmation that it pushes the requested queues' messages after `until`.
     fn fed(&mut self, stage: &mut Stage, until: Position) {
         self.seen = self.seen.max(until);
         if std::mem::take(&mut self.is_new_stream) && !stage.has(Fault::TakeoversMissed) {
-            // Nobody told it of client ids that were taken while it had no stream.
+            // The node was not notified of takeovers while it had no stream.
             self.links.keys().for_each(|link| self.ask(stage, *link, until, Wanted::Holder));
         }
         for link in self.wanting.pop_front().unwrap_or_default() {
@@ -256,7 +259,7 @@ impl Node {
         self.read(stage, link);
     }
 
-    /// A message is sent to all sessions that wait by one of these queues.
+    /// Offers a pushed message to every session that subscribes to one of `queues`.
     fn offer(&mut self, stage: &mut Stage, position: Position, queues: &[Position], message: &[u8]) {
         let receive_max = stage.plan.receive_max;
         let mut taken = Vec::new();
@@ -275,7 +278,7 @@ impl Node {
         taken.into_iter().for_each(|link| self.deliver(stage, link, position, message));
     }
 
-    /// Reads the next page, if one is needed and there is room for it.
+    /// Requests the next page of messages, if one is needed and the send window has room.
     pub(super) fn read(&mut self, stage: &mut Stage, link: u64) {
         let receive_max = stage.plan.receive_max;
         let Some(known) = self.links.get_mut(&link).filter(|known| known.is_up) else { return };
@@ -299,7 +302,7 @@ impl Node {
         for Waiting { position, message, .. } in messages {
             self.deliver(stage, link, position, &message);
         }
-        // What is not there any more had its time, or has come: the exchange ends.
+        // A message that is no longer queued has expired or was received, so finish its exchange.
         let Some(known) = self.links.get_mut(&link) else { return };
         let is_gone = |exchange: &Exchange| exchange.message.is_some_and(|message| message <= page.until);
         let gone: Vec<Exchange> =
@@ -309,7 +312,7 @@ impl Node {
         }
     }
 
-    /// Sends a message to a client, with QoS 2 after its identifier is committed.
+    /// Sends a message to a client. A QoS 2 message is sent only after its packet ID is committed.
     fn deliver(&mut self, stage: &mut Stage, link: u64, position: Position, message: &[u8]) {
         let Some(session) = self.session(link) else { return };
         let Some(known) = self.links.get_mut(&link) else { return };
@@ -337,7 +340,7 @@ impl Node {
         }
     }
 
-    /// The identifier is committed.
+    /// Sends a QoS 2 PUBLISH whose packet ID has been committed.
     fn bound(&mut self, stage: &mut Stage, link: u64, packet_id: u16) {
         let Some(known) = self.links.get_mut(&link) else { return };
         let Some(flying) = known.window.flying.get_mut(&packet_id) else { return };
@@ -347,7 +350,7 @@ impl Node {
         }
     }
 
-    /// That the client has the message is committed.
+    /// Sends PUBREL once the client's PUBREC has been committed.
     fn noted(&mut self, stage: &mut Stage, link: u64, packet_id: u16) {
         let Some(known) = self.links.get(&link) else { return };
         let Some(flying) = known.window.flying.get(&packet_id) else { return };
@@ -363,7 +366,7 @@ impl Node {
         Node::tell(stage, link, Packet::Pubrel(packet_id));
     }
 
-    /// Reports how far a session has come.
+    /// Reports a session's delivery progress to the log.
     pub(super) fn report(&mut self, link: u64) {
         let Some(session) = self.session(link) else { return };
         let Some(known) = self.links.get_mut(&link).filter(|known| known.is_up) else { return };

@@ -1,8 +1,10 @@
-//! A broker node, as simple as it can be. Stands for the part of `broker` that keeps sessions by the log.
+//! A minimal broker node. Models the part of broker-node/broker that stores sessions in the message log.
 //!
-//! Its rules: a PUBLISH above QoS 0 is acknowledged at once only if the lease runs and no kept session wants it, else when its
-//! command is answered. A kept session gets messages by the log alone. The identifier of QoS 2 is committed before PUBLISH leaves,
-//! and PUBREC before PUBREL. How far sessions have come is reported from time to time.
+//! A QoS 1 or 2 PUBLISH is acknowledged immediately only if the lease is fresh and no persistent session
+//! subscribes to it. Otherwise it is acknowledged when the leader responds to its command. A persistent
+//! session receives messages only through the log. For outbound QoS 2, the packet ID is committed before
+//! PUBLISH is sent, and PUBREC is committed before PUBREL is sent. Delivery progress is reported
+//! periodically.
 
 mod answers;
 mod packets;
@@ -26,14 +28,14 @@ use answers::Ask;
 use table::Table;
 use window::Window;
 
-/// How often a node looks after what time brings.
+/// The maximum interval of a node's periodic timer.
 const DUTY: Time = 50 * MILLISECOND;
-/// How often progress is reported.
+/// How often delivery progress is reported.
 const REPORTS: Time = 200 * MILLISECOND;
-/// For so long a node keeps its connections without a lease.
+/// How long a node keeps its connections after its lease expires.
 pub(super) const GRACE: Time = 4 * SECOND;
 
-/// One process.
+/// One process of a broker node.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) seat: u8,
@@ -48,28 +50,28 @@ pub(super) struct Node {
     freshness: Freshness,
     renewals: BTreeMap<u64, Now>,
     renewed: Time,
-    /// The number of the last renewal.
+    /// The sequence number of the last renewal.
     sequence: u64,
     reported: Time,
     asks: BTreeMap<u64, Ask>,
-    /// Connections whose filters the leader was told, by [`Up::Want`], each until it says from when on it sends.
+    /// For each [`NodeToLeader::StartDelivery`] that the leader has not confirmed yet, the connections that
+    /// it covers.
     wanting: VecDeque<Vec<u64>>,
-    /// The leader has not yet said from when on it sends.
+    /// Set until the leader confirms the start of delivery on a new stream.
     is_new_stream: bool,
-    /// The last message that the leader sent.
+    /// The position of the last message that the leader pushed.
     seen: Position,
-    /// Up to which it knows what became of certificates.
+    /// The credential revision that this node has seen.
     revision: u64,
 }
 
-/// The connection of a client.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) client: usize,
     pub(super) connect: Connect,
-    /// Number and claim, once it has the client id.
+    /// The session number and claim, once the connection holds its client ID.
     pub(super) session: Option<(Position, Position)>,
-    /// CONNACK has left.
+    /// Whether CONNACK has been sent.
     pub(super) is_up: bool,
     is_present: bool,
     window: Window,
@@ -104,7 +106,7 @@ impl Node {
         Place::Node(self.seat)
     }
 
-    /// A process begins, and knows nothing of the one before.
+    /// Starts a new process, without any state from the previous one.
     pub(super) fn start(&mut self, stage: &mut Stage) {
         if self.is_up {
             return;
@@ -128,7 +130,7 @@ impl Node {
         stage.after(delay, What::Duty { place: self.place(), life: self.life });
     }
 
-    /// What time brings.
+    /// Runs the node's periodic tasks.
     pub(super) fn look(&mut self, stage: &mut Stage) {
         self.look_later(stage);
         self.connect(stage);
@@ -151,7 +153,7 @@ impl Node {
         self.freshness.permitted(self.clock.read(stage.now))
     }
 
-    /// Opens a stream to whoever may lead.
+    /// Opens a stream to a random replica, which may be the leader.
     fn connect(&mut self, stage: &mut Stage) {
         if self.wire.is_some() {
             return;
@@ -167,13 +169,13 @@ impl Node {
         self.wanting.clear();
         self.wanting.push_back(self.links.keys().copied().collect());
         self.links.values_mut().for_each(|link| link.window.is_fed = false);
-        // Each time they would double.
+        // The limit is needed because each reconnection doubles the pending commands.
         if stage.has(Fault::AskedAnew) && self.asks.len() < 100 {
             self.ask_anew(stage);
         }
     }
 
-    /// What is not answered is asked again, with other numbers.
+    /// Resends the unanswered publish commands with new sequence numbers.
     fn ask_anew(&mut self, stage: &Stage) {
         for ask in self.asks.values().copied().collect::<Vec<_>>() {
             if let Ask::Publish { link, packet_id, letter, level } = ask {
@@ -194,7 +196,7 @@ impl Node {
         self.line.say(&Up::Renew(self.sequence));
     }
 
-    /// Connections whose certificates have ended are cut.
+    /// Cuts the connections whose certificates have been revoked.
     fn follow_credentials(&mut self, stage: &mut Stage) {
         if stage.chance.percent(70) {
             return;
@@ -209,7 +211,7 @@ impl Node {
         bad.into_iter().for_each(|link| self.cut(stage, link));
     }
 
-    /// Sends what is to be sent.
+    /// Sends the pending frames to the leader.
     pub(super) fn drain(&mut self, stage: &mut Stage) {
         let Some(wire) = self.wire else { return };
         while let Some(frame) = self.line.take_frame() {
@@ -217,7 +219,7 @@ impl Node {
         }
     }
 
-    /// The leader says something.
+    /// Handles a frame from the leader.
     pub(super) fn hear(&mut self, stage: &mut Stage, wire: u64, frame: &[u8]) {
         if self.wire != Some(wire) {
             return;
@@ -229,7 +231,7 @@ impl Node {
         }
     }
 
-    /// A connection has ended at the other end.
+    /// Handles a connection that the other end has closed.
     pub(super) fn close(&mut self, stage: &mut Stage, wire: u64) {
         if self.wire == Some(wire) {
             self.wire = None;
@@ -239,18 +241,18 @@ impl Node {
         self.end(stage, wire, false);
     }
 
-    /// Ends a connection from here.
+    /// Closes a client connection from the node's side.
     fn cut(&mut self, stage: &mut Stage, link: u64) {
         stage.hang_up(link, 1);
         self.end(stage, link, false);
     }
 
     fn command(&mut self, command: &Command<'_>, ask: Ask) {
-        let number = self.line.command(command).expect("far fewer commands than find room");
+        let number = self.line.command(command).expect("the command queue never fills up");
         self.asks.insert(number, ask);
     }
 
-    /// A connection has ended: the log is told how far it came, and that it is over.
+    /// Removes a connection, and reports its final progress and its end to the log.
     fn end(&mut self, stage: &mut Stage, link: u64, is_goodbye: bool) {
         self.report(link);
         let Some(ended) = self.links.remove(&link) else { return };
@@ -260,11 +262,11 @@ impl Node {
         self.leave(stage, &ended);
     }
 
-    /// Nobody else here may want what came by these filters.
+    /// Stops delivery for the queues of an ended connection that no other connection on this node needs.
     fn leave(&mut self, stage: &Stage, ended: &Link) {
         let is_wanted = |topic: &u8, queue: Position| {
             self.links.values().any(|link| {
-                // The answer to a subscription makes the leader send what comes by its filter.
+                // The leader starts to push a filter's messages when it confirms a subscription.
                 let is_asked =
                     link.window.subscribing.contains(topic) && !stage.has(Fault::LeftWhileSubscribing);
                 is_asked || link.window.queues().any(|other| other == queue)
@@ -279,7 +281,8 @@ impl Node {
     }
 
     fn detach(&mut self, client: usize, connect: &Connect, claim: Position, is_will_void: bool) {
-        // It never learns that a will is denied. Others it authorizes, some of them too late to count.
+        // The node never learns that a will is denied, so it defers those. It authorizes the others, some
+        // with an authorization that has already expired.
         let check = |(letter, _): (u64, u32)| match letter % 2 {
             _ if people::is_will_denied(letter) => WillCheck::Deferred,
             0 => WillCheck::AuthorizedUntil(u64::MAX),

@@ -1,4 +1,4 @@
-//! What clients say.
+//! Handles the packets that clients send.
 
 use revoq_lease::Permitted;
 use revoq_message::{StreamId, SubscriptionTerms};
@@ -30,14 +30,14 @@ impl Node {
                 stage.hang_up(link, 1);
                 self.end(stage, link, true);
             }
-            other => unreachable!("no client says {other:?}"),
+            other => unreachable!("unexpected packet from a client: {other:?}"),
         }
     }
 
-    /// Judges the client, and claims its client id.
+    /// Authenticates the client and claims its client ID.
     fn admit(&mut self, stage: &mut Stage, link: u64, client: usize, connect: Connect) {
         let fingerprint = people::fingerprint(client, connect.credential);
-        // A claim that waits for a stream would take the client id from whoever has it by then.
+        // A claim that had to wait for a stream could take the client ID from a newer connection.
         let is_served =
             self.wire.is_some() && !self.is_new_stream && self.permitted(stage) == Permitted::Fresh;
         if !is_served || !stage.credentials.is_good(fingerprint, self.revision) {
@@ -67,7 +67,7 @@ impl Node {
         self.command(&Command::Claim(claim), Ask::Claim { link, client, connect: *connect });
     }
 
-    /// PUBLISH: acknowledged at once if it is known that no kept session wants the message.
+    /// Handles PUBLISH. It is acknowledged immediately if no persistent session is known to need the log.
     fn publish(&mut self, stage: &mut Stage, link: u64, (packet_id, letter, level): (u16, u64, u8)) {
         let Some(known) = self.links.get(&link) else { return };
         let (client, is_exact) = (known.client, level == 2 && known.connect.expiry_s > 0);
@@ -85,7 +85,7 @@ impl Node {
         }
     }
 
-    /// Has the log store a message.
+    /// Submits a message to the log.
     pub(super) fn store(&mut self, stage: &Stage, link: u64, (packet_id, letter, level): (u16, u64, u8)) {
         let Some(known) = self.links.get(&link) else { return };
         let (client, session) = (known.client, self.session(link));
@@ -97,7 +97,7 @@ impl Node {
         self.command(&Command::Publish(publish), Ask::Publish { link, packet_id, letter, level });
     }
 
-    /// PUBREL: the identifier is free when the log says so.
+    /// Handles PUBREL. The packet ID is free only once the log has released it.
     fn forget(&mut self, stage: &mut Stage, link: u64, packet_id: u16) {
         let Some(session) = self.session(link) else {
             return Node::tell(stage, link, Packet::Pubcomp(packet_id));
@@ -128,7 +128,7 @@ impl Node {
         self.command(&Command::Unsubscribe { session, filter }, Ask::Unsubscribe { link, packet_id, topic });
     }
 
-    /// PUBACK.
+    /// Handles PUBACK.
     fn acknowledged(&mut self, stage: &mut Stage, link: u64, packet_id: u16) {
         let Some(known) = self.links.get_mut(&link) else { return };
         if let Some(flying) = known.window.flying.remove(&packet_id) {
@@ -137,7 +137,7 @@ impl Node {
         self.read(stage, link);
     }
 
-    /// PUBREC: that the client has the message is committed before PUBREL.
+    /// Handles PUBREC, which must be committed before PUBREL is sent.
     fn recorded(&mut self, stage: &mut Stage, link: u64, packet_id: u16) {
         let Some(session) = self.session(link) else { return };
         let Some(known) = self.links.get_mut(&link) else { return };
@@ -152,7 +152,7 @@ impl Node {
         }
     }
 
-    /// PUBCOMP.
+    /// Handles PUBCOMP.
     fn completed(&mut self, stage: &mut Stage, link: u64, packet_id: u16) {
         let Some(known) = self.links.get_mut(&link) else { return };
         if known.window.flying.remove(&packet_id).is_some() {

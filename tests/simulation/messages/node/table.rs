@@ -1,17 +1,17 @@
-//! What kept sessions want, as a broker node knows it.
+//! A broker node's copy of the filters that persistent sessions subscribe to.
 
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
 pub(in super::super) struct Table {
-    /// Tenants and filters.
+    /// Pairs of tenant and filter.
     pub(in super::super) known: BTreeSet<(String, String)>,
-    /// What the leader of a new stream has said so far.
+    /// The filters that the leader has announced so far on a new stream.
     coming: Option<BTreeSet<(String, String)>>,
 }
 
 impl Table {
-    /// A stream begins: everything is said anew, and counts when it is complete.
+    /// Starts a full announcement, which replaces the table once it is complete.
     pub(super) fn begin(&mut self) {
         self.coming = Some(BTreeSet::new());
     }
@@ -26,14 +26,14 @@ impl Table {
         }
     }
 
-    /// Everything was said.
+    /// Completes the announcement.
     pub(super) fn complete(&mut self) {
         if let Some(coming) = self.coming.take() {
             self.known = coming;
         }
     }
 
-    /// Whether a kept session wants the topic. All filters are exact.
+    /// Returns whether a persistent session subscribes to the topic. No filter here has wildcards.
     pub(super) fn wants(&self, tenant: &str, topic: &str) -> bool {
         self.known.contains(&(tenant.to_owned(), topic.to_owned()))
     }

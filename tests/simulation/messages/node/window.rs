@@ -1,4 +1,4 @@
-//! Messages on their way to a client with a kept session.
+//! The messages in flight to a client with a persistent session.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,25 @@ use revoq_message_log::{Cursor, Exchange, Position};
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) cursor: Cursor,
-    /// Everything up to here was handed over.
+    /// All messages up to this position have been passed on for delivery.
     pub(super) handed: Position,
     pub(super) is_reading: bool,
-    /// Everything that comes by its filters is sent to this node.
+    /// Whether the leader pushes the messages of all the session's queues to this node.
     pub(super) is_fed: bool,
-    /// Subscriptions that are not answered: what comes by their filters may be sent already, or not yet.
+    /// The topics of unconfirmed subscriptions. The leader may or may not be pushing their messages yet.
     pub(super) subscribing: Vec<u8>,
-    /// By topic, the numbers of the queues.
+    /// The queue number of each subscribed topic.
     pub(super) subscriptions: BTreeMap<u8, Option<Position>>,
     pub(super) flying: BTreeMap<u16, Flying>,
-    /// Exchanges of an earlier connection whose messages come again.
+    /// Exchanges from an earlier connection whose messages will be redelivered.
     pub(super) exchanges: Vec<Exchange>,
-    /// To be reported.
+    /// Progress that has not been reported yet.
     pub(super) finished: Vec<Position>,
     pub(super) completed: Vec<u16>,
     pub(super) floor: Position,
 }
 
-/// Where the delivery of a message stands.
+/// A message whose delivery is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Flying {
     pub(super) position: Position,
@@ -35,18 +35,18 @@ pub(super) struct Flying {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The identifier of QoS 2 is not committed.
+    /// The QoS 2 packet ID has not been committed yet.
     Binding,
-    /// PUBLISH has left.
+    /// PUBLISH has been sent.
     Sent,
-    /// PUBREC has come, and is not committed.
+    /// PUBREC has arrived but has not been committed yet.
     Noting,
-    /// PUBREL has left.
+    /// PUBREL has been sent.
     Released,
 }
 
 impl Window {
-    /// Of a session that has everything up to `after`.
+    /// Creates the window of a session that has received all messages up to `after`.
     pub(super) fn new(after: Position) -> Window {
         Window {
             cursor: Cursor::following(after),
@@ -63,27 +63,27 @@ impl Window {
         }
     }
 
-    /// The queues from which its messages come.
+    /// Returns the queues that the session reads from.
     pub(super) fn queues(&self) -> impl Iterator<Item = Position> + '_ {
         self.subscriptions.values().flatten().copied()
     }
 
-    /// The first identifier that stands for nothing: it is used again soon.
+    /// Returns the lowest free packet ID, so that IDs are reused quickly.
     pub(super) fn identifier(&self) -> u16 {
         let is_used = |id: &u16| {
-            // The report that an exchange is over would end the next one too.
+            // An ID whose completion is unreported is still in use: the report would end a new exchange too.
             self.flying.contains_key(id)
                 || self.completed.contains(id)
                 || self.exchanges.iter().any(|exchange| exchange.packet_id == *id)
         };
-        (1..=u16::MAX).find(|id| !is_used(id)).expect("few are used")
+        (1..=u16::MAX).find(|id| !is_used(id)).expect("a packet ID is free")
     }
 
     pub(super) fn room(&self, receive_max: usize) -> usize {
         receive_max.saturating_sub(self.flying.len())
     }
 
-    /// Everything up to here is done with.
+    /// Returns the position up to which the client has received every message.
     pub(super) fn done_until(&self) -> Position {
         let is_open = |flying: &&Flying| flying.step != Step::Released;
         let first = self.flying.values().filter(is_open).map(|flying| flying.position).min();
