@@ -24,9 +24,9 @@ const PAYLOAD: Bytes = Bytes::from_static(&[b'x'; 100]);
 fn publish(version: Version, qos: QoS) -> Publish {
     let mut properties = PublishProperties::default();
     if version.is_v5() {
-        let trace = ForwardedProperty::User("trace".parse().expect("a text"), "17".parse().expect("a text"));
+        let trace = ForwardedProperty::User("trace".parse().expect("valid text"), "17".parse().expect("valid text"));
         properties.expiry_s = Some(60);
-        properties.forwarded = Forwarded::new([trace]).expect("each once");
+        properties.forwarded = Forwarded::new([trace]).expect("no duplicate properties");
     }
     Publish {
         dup: false,
@@ -54,7 +54,7 @@ fn connect(version: Version) -> Connect {
         keepalive_s: 60,
         client_id: "pump-17".to_owned().parse().expect("a client id"),
         will: Some(will),
-        username: Some("pump".parse().expect("a text")),
+        username: Some("pump".parse().expect("valid text")),
         password: Some(Bytes::from_static(b"secret")),
         properties: ConnectProperties::default(),
     }
@@ -120,7 +120,7 @@ fn packets(version: Version) -> Vec<(&'static str, Packet)> {
     let reasons = if version.is_v5() { vec![ReasonCode::Success; 2] } else { Vec::new() };
     packets.push(("UNSUBACK", Packet::UnsubAck(UnsubAck { packet_id, reasons, properties: properties() })));
     if version.is_v5() {
-        let method = Authentication { method: "SCRAM".parse().expect("a text"), data: Some(PAYLOAD) };
+        let method = Authentication { method: "SCRAM".parse().expect("valid text"), data: Some(PAYLOAD) };
         let (reason, authentication) = (ReasonCode::ContinueAuthentication, Some(method));
         packets.push(("AUTH", Packet::Auth(Auth { reason, authentication, properties: properties() })));
     }
@@ -131,7 +131,7 @@ fn codec(c: &mut Criterion) {
     for version in VERSIONS {
         for (name, packet) in packets(version) {
             let mut frame = BytesMut::new();
-            encode(&packet, version, &mut frame).expect("it fits");
+            encode(&packet, version, &mut frame).expect("the packet fits");
             let frame = frame.freeze();
             let id = BenchmarkId::new(name, version);
             c.benchmark_group("decode")
@@ -157,11 +157,11 @@ fn encoded(c: &mut Criterion) {
             let packet_id = publish.packet_id;
             let name = format!("{version}, QoS {}", qos as u8);
             let once =
-                || EncodedPublish::new(black_box(&publish), version, qos, false, false).expect("it fits");
+                || EncodedPublish::new(black_box(&publish), version, qos, false, false).expect("the packet fits");
             c.bench_function(&format!("fan-out/encode once/{name}"), |b| b.iter(once));
             let encoded = once();
             let mut out = BytesMut::with_capacity(1 << 16);
-            c.bench_function(&format!("fan-out/write one more/{name}"), |b| {
+            c.bench_function(&format!("fan-out/write per subscriber/{name}"), |b| {
                 b.iter(|| {
                     if out.len() > 1 << 15 {
                         out.clear();
@@ -174,7 +174,7 @@ fn encoded(c: &mut Criterion) {
             }
             let subscription_ids = [SubscriptionId::new(7).expect("in range")];
             let recipient = Recipient { subscription_ids: &subscription_ids, ..Recipient::default() };
-            c.bench_function(&format!("fan-out/write one more with an identifier/{name}"), |b| {
+            c.bench_function(&format!("fan-out/write per subscriber with an identifier/{name}"), |b| {
                 b.iter(|| {
                     if out.len() > 1 << 15 {
                         out.clear();
@@ -190,7 +190,7 @@ fn encoded(c: &mut Criterion) {
 fn session(version: Version) -> Session {
     let mut session = Session::new(Arc::new(Config::default()), Tick(0));
     let mut input = BytesMut::new();
-    encode(&Packet::Connect(Box::new(connect(version))), version, &mut input).expect("it fits");
+    encode(&Packet::Connect(Box::new(connect(version))), version, &mut input).expect("the packet fits");
     session.handle_bytes(Tick(0), &mut input);
     while session.poll_output().is_some() {}
     session.handle_admission(Tick(0), Admission::Accept(Accept::default()));
@@ -204,9 +204,9 @@ fn deliveries(c: &mut Criterion) {
         let message = Arc::new(Message::new(publish(version, QoS::AtMostOnce), Tick(0)));
         let terms = SubscriptionTerms::default();
         let mut session = session(version);
-        c.bench_function(&format!("fan-out/deliver to one more session/{version}"), |b| {
+        c.bench_function(&format!("fan-out/deliver per session/{version}"), |b| {
             b.iter(|| {
-                let delivery = Delivery::new(black_box(&message), &terms, false).expect("not its own");
+                let delivery = Delivery::new(black_box(&message), &terms, false).expect("deliverable");
                 session.handle_delivery(Tick(1), &delivery);
                 let buffer = session.write_buffer();
                 if buffer.len() > 1 << 15 {

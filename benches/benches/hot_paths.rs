@@ -24,10 +24,10 @@ fn event(c: &mut Criterion) {
     for denied in [100_u32, 10_000, 1_000_000] {
         let mut current = Arc::new(View::from_snapshot(Revision(1), (0..denied).map(denial)));
         let mut revision = 1;
-        c.bench_function(&format!("apply and publish an event beside {denied} denied certificates"), |b| {
+        c.bench_function(&format!("apply and publish an event with {denied} denied certificates"), |b| {
             b.iter(|| {
                 revision += 1;
-                let number = u32::try_from(revision % 1_000).expect("small") + denied;
+                let number = u32::try_from(revision % 1_000).expect("in range") + denied;
                 let change = match denial(number) {
                     Change::Denied(denial) if revision % 2_000 >= 1_000 => {
                         Change::Allowed(denial.fingerprint)
@@ -48,7 +48,7 @@ fn event(c: &mut Criterion) {
         });
     }
     let snapshot: Vec<Change> = (0..10_000).map(denial).collect();
-    c.bench_function("a view from a snapshot with 10000 denied certificates", |b| {
+    c.bench_function("build a view from a snapshot with 10000 denied certificates", |b| {
         b.iter(|| View::from_snapshot(Revision(1), black_box(&snapshot).iter().cloned()));
     });
 }
@@ -65,7 +65,7 @@ fn verdict(c: &mut Criterion) {
             not_after: Millis(u64::MAX),
         };
         let principal = Principal { tenant: TenantName::default(), device: None, credential, secret: None };
-        c.bench_function(&format!("verdict beside {denied} denied certificates"), |b| {
+        c.bench_function(&format!("verdict with {denied} denied certificates"), |b| {
             b.iter(|| view.verdict(black_box(&principal), Millis(1)));
         });
     }
@@ -78,7 +78,7 @@ fn publish(c: &mut Criterion) {
     for (place, before, topic) in [
         ("first", "", "t/pump-17/temperature"),
         ("third", "devices/${device}/", "devices/pump-17/t/temperature"),
-        ("second, behind a wildcard,", "+/", "pump-17/t/temperature"),
+        ("second, after a wildcard,", "+/", "pump-17/t/temperature"),
     ] {
         let text: String = ('a'..='t').map(|level| format!("allow publish {before}{level}/#\n")).collect();
         let policy = Policy::parse("devices".parse().expect("a name"), &text).expect("a policy");

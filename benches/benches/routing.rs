@@ -49,7 +49,7 @@ fn filter(text: &str) -> TopicFilter {
 fn table(size: u64, text: impl Fn(u64) -> String) -> Terms {
     let mut table = Table::new(keys());
     for n in 0..size {
-        let target = usize::try_from(n).expect("small");
+        let target = usize::try_from(n).expect("in range");
         table.subscribe(&filter(&text(n)), target, SubscriptionTerms::default());
     }
     table
@@ -72,7 +72,7 @@ fn matching(c: &mut Criterion) {
             group.bench_function(BenchmarkId::from_parameter(size), |b| {
                 b.iter(|| {
                     let mut hits = 0;
-                    let topic = &topics[next.next().expect("endless")];
+                    let topic = &topics[next.next().expect("the iterator cycles")];
                     table.matches(black_box(topic), |target, _| hits += target);
                     hits
                 });
@@ -96,7 +96,7 @@ fn interest(c: &mut Criterion) {
             group.bench_function(BenchmarkId::from_parameter(size), |b| {
                 b.iter(|| {
                     let mut nodes = 0;
-                    let topic = &topics[next.next().expect("endless")];
+                    let topic = &topics[next.next().expect("the iterator cycles")];
                     others.each_node(1, black_box(topic), QoS::AtMostOnce, |node| nodes += u32::from(node));
                     nodes
                 });
@@ -158,7 +158,7 @@ fn strategies(c: &mut Criterion) {
         let mut next = (0..topics.len()).cycle();
         group.bench_function(BenchmarkId::from_parameter(strategy.name()), |b| {
             b.iter(|| {
-                let at = next.next().expect("endless");
+                let at = next.next().expect("the iterator cycles");
                 let draw =
                     Draw { publisher: at as u64, random: (at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) };
                 shared.offer(
@@ -196,11 +196,11 @@ impl Lock for RwLock<Terms> {
 
 impl Lock for ShardedLock<Terms> {
     fn publish(&self, topic: &Topic) {
-        sum(&self.read().expect("nobody panicked"), topic);
+        sum(&self.read().expect("the lock is not poisoned"), topic);
     }
 
     fn change(&self, change: impl FnOnce(&mut Terms)) {
-        change(&mut self.write().expect("nobody panicked"));
+        change(&mut self.write().expect("the lock is not poisoned"));
     }
 }
 
@@ -230,9 +230,9 @@ fn contended(table: &impl Lock, topics: &[Topic], each: u64, pause: Option<Durat
             }
         });
         let other = scope.spawn(|| publish(topics.len() / 2));
-        let longest = publish(0).max(other.join().expect("it does not panic"));
+        let longest = publish(0).max(other.join().expect("the thread does not panic"));
         done.store(true, Ordering::Relaxed);
-        writer.join().expect("it does not panic");
+        writer.join().expect("the thread does not panic");
         longest
     })
 }
@@ -241,9 +241,9 @@ fn contention(c: &mut Criterion) {
     let topics = topics(100_000);
     let (one, sharded) =
         (RwLock::new(table(100_000, KINDS[0].1)), ShardedLock::new(table(100_000, KINDS[0].1)));
-    let pauses = [("alone", None), ("beside 5,000 subscriptions a second", Some(Duration::from_micros(150)))];
+    let pauses = [("no subscribes", None), ("5,000 subscribes per second", Some(Duration::from_micros(150)))];
     for (name, pause) in pauses {
-        let mut group = c.benchmark_group(format!("two publish/{name}"));
+        let mut group = c.benchmark_group(format!("two publishers/{name}"));
         group.bench_function("one lock", |b| b.iter_custom(|each| contended(&one, &topics, each, pause)));
         group.bench_function("sharded lock", |b| {
             b.iter_custom(|each| contended(&sharded, &topics, each, pause));

@@ -29,14 +29,14 @@ impl Client {
     ) -> Result<Client> {
         let tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
-        let name = ServerName::try_from("localhost").expect("localhost is a name");
+        let name = ServerName::try_from("localhost").expect("a valid server name");
         let stream = TlsConnector::from(tls).connect(name, tcp).await?;
         let mut client = Client { stream, buffer: BytesMut::new() };
         let connect = Connect { keepalive_s: 0, ..Connect::new(Version::V5, client_id.parse()?) };
         client.send(&Packet::Connect(Box::new(connect))).await?;
         match client.read().await? {
             Some(Packet::ConnAck(ack)) if ack.reason == ReasonCode::Success => Ok(client),
-            other => bail!("{client_id} is not let in: {other:?}"),
+            other => bail!("the connection of {client_id} was rejected: {other:?}"),
         }
     }
 

@@ -22,7 +22,7 @@ pub(crate) async fn until_ready(http: SocketAddr) -> Result<()> {
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    bail!("the broker is not ready within {READY_WITHIN:?}")
+    bail!("the broker was not ready within {READY_WITHIN:?}")
 }
 
 /// Waits until a metric is at least `least`.

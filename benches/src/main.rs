@@ -42,8 +42,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Measure the time from a suspension to shut gates and closed sockets, against a baseline from the same
-    /// run.
+    /// Measure the time from a suspension until sessions are cut and sockets are closed, compared with a
+    /// baseline from the same run.
     Revoke(revoke::Arguments),
     /// Measure the time from a commit to the last ack of a thousand brokers, and their load on the replicas.
     Watch(watch::Arguments),
@@ -62,7 +62,7 @@ enum Command {
     /// Internal: a process of clients that `revoke` starts.
     #[command(hide = true)]
     Fleet,
-    /// Internal: a process of clients that `messages` and `connections` start.
+    /// Internal: a process of clients that `messages`, `mesh`, `sessions` and `connections` start.
     #[command(hide = true)]
     Load,
     /// Internal: a replica.

@@ -1,5 +1,5 @@
-//! `revoq-bench mesh`: compares the cost of a delivery on another broker node with one on the publisher's
-//! node, and the latter with a node of another version.
+//! `revoq-bench mesh`: compares the cost of delivery on another broker node with delivery on the publisher's
+//! node, and optionally with a standalone node of another version.
 
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ use crate::traffic::{Report, Route, Traffic};
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
     /// Another `revoq-broker` binary, such as a released one, to measure as a single node for comparison.
-    #[arg(long, value_name = "PROGRAM")]
+    #[arg(long, value_name = "BINARY")]
     beside: Option<PathBuf>,
     #[command(flatten)]
     #[serde(flatten)]
@@ -39,12 +39,12 @@ impl std::fmt::Display for Place {
         f.pad(match self {
             Place::Here => "own node",
             Place::There => "other node",
-            Place::Beside => "beside",
+            Place::Beside => "--beside",
         })
     }
 }
 
-/// Measures every cell at each place in turn, then prints a table and a line of JSON.
+/// Measures every traffic case at each subscriber location, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     let traffic = &arguments.traffic;
     traffic.check()?;
@@ -64,8 +64,8 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         }
     }
     println!(
-        "CPU of all nodes for a delivery, medians of the runs [lowest – highest]; × is the other node's as a multiple of the \
-         own node's, and the own node's as a multiple of that beside it"
+        "CPU per delivery, summed over all nodes; medians of the runs [lowest – highest]; × is the ratio \
+         other node / own node, or own node / --beside"
     );
     let compare = |place| match place {
         Place::Here => None,
@@ -95,7 +95,7 @@ impl Scene {
         Ok(Scene { linked, beside })
     }
 
-    /// Returns each place with the broker version that serves it.
+    /// Returns each subscriber location with the broker version that serves it.
     fn places(&self) -> Vec<(Place, &str)> {
         let linked = [Place::Here, Place::There].map(|place| (place, self.linked.version()));
         linked.into_iter().chain(self.beside.iter().map(|site| (Place::Beside, site.version()))).collect()

@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
     traffic: Traffic,
 }
 
-/// Measures every cell on each server in turn, then prints a table and a line of JSON.
+/// Measures every traffic case on each server in turn, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     let traffic = &arguments.traffic;
     traffic.check()?;
@@ -42,7 +42,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
             }
         }
     }
-    println!("medians of the runs [lowest – highest]; × is our CPU for a delivery as a multiple of theirs");
+    println!("medians of the runs [lowest – highest]; × is Revoq's CPU per delivery / this server's");
     let kinds: Vec<Kind> = servers.running.iter().map(|server| server.kind).collect();
     let compare = |kind: Kind| (kind != Kind::Revoq).then_some((Kind::Revoq, kind));
     Report { runs: &runs, servers: &kinds, compare }.print(traffic);

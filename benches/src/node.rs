@@ -29,7 +29,8 @@ enum Answer {
 pub(crate) struct Node(Process);
 
 impl Node {
-    /// Starts the process. Use [`Node::member`] to wait until it has joined, and `/readyz` until it is ready.
+    /// Starts the process without waiting. See [`BrokerProcess::wait_until_joined`], and poll `/readyz` for
+    /// readiness.
     pub(crate) async fn start(job: &Job) -> Result<Node> {
         let mut process = Process::start("node")?;
         process.say(job).await?;
@@ -40,7 +41,7 @@ impl Node {
     pub(crate) async fn member(&mut self) -> Result<()> {
         match self.0.hear().await? {
             Some(Answer::Member) => Ok(()),
-            other => bail!("the broker does not start: {other:?}"),
+            other => bail!("the broker failed to start: {other:?}"),
         }
     }
 
@@ -58,7 +59,7 @@ impl Node {
 /// Starts a broker node and serves until standard input closes.
 pub(crate) async fn worker() -> Result<()> {
     let mut orders = Orders::new();
-    let job: Job = orders.next().await?.context("a job")?;
+    let job: Job = orders.next().await?.context("no job on standard input")?;
     let config = Config {
         name: job.name,
         control_plane: job.replicas,

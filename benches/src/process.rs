@@ -29,9 +29,9 @@ impl Process {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("starting {subcommand}"))?;
-        let id = child.id().context("it has just been started")?;
+        let id = child.id().context("the child process has already exited")?;
         let input = child.stdin.take();
-        let output = BufReader::new(child.stdout.take().context("its output is piped")?).lines();
+        let output = BufReader::new(child.stdout.take().context("stdout is not piped")?).lines();
         Ok(Process { child, id, input, output })
     }
 
@@ -44,7 +44,7 @@ impl Process {
     pub(crate) async fn say(&mut self, what: &impl Serialize) -> Result<()> {
         let mut line = serde_json::to_vec(what)?;
         line.push(b'\n');
-        self.input.as_mut().context("its input is closed")?.write_all(&line).await?;
+        self.input.as_mut().context("the child's standard input is closed")?.write_all(&line).await?;
         Ok(())
     }
 
@@ -59,7 +59,7 @@ impl Process {
     /// Sends a request and waits for the response.
     pub(crate) async fn ask<T: DeserializeOwned>(&mut self, what: &impl Serialize) -> Result<T> {
         self.say(what).await?;
-        self.hear().await?.context("the process ended instead of answering")
+        self.hear().await?.context("the child process exited without responding")
     }
 
     /// Closes the child's standard input to signal that no more messages follow.
@@ -90,7 +90,7 @@ impl Process {
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
-        let id = i32::try_from(self.id).ok().and_then(Pid::from_raw).context("a process has a number")?;
+        let id = i32::try_from(self.id).ok().and_then(Pid::from_raw).context("invalid process ID")?;
         Ok(kill_process(id, signal)?)
     }
 }

@@ -28,7 +28,7 @@ impl Spread {
             return Spread::default();
         }
         let micros = |ns: u64| {
-            #[expect(clippy::cast_precision_loss, reason = "durations of a bench are below 2^52 ns")]
+            #[expect(clippy::cast_precision_loss, reason = "measured durations are below 2^52 ns")]
             let ns = ns as f64;
             (ns / 100.0).round() / 10.0
         };
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spread_is_in_microseconds() {
+    fn latency_summary_is_in_microseconds() {
         let spread = Spread::of((1..=100).map(|i| i * 1_000_000));
         assert_eq!(spread.count, 100);
         assert!((spread.p50_us - 50_000.0).abs() < 100.0, "{spread:?}");

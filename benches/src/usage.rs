@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_uses_something() {
+    fn usage_reflects_cpu_time_and_allocated_memory() {
         let before = Usage::of(std::process::id()).expect("readable");
         let block = vec![1_u8; 32 << 20];
         let mut sum = 0_u64;
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ways_of_reading_agree() {
+    fn stat_and_schedstat_agree() {
         let ticks = || Usage::of(std::process::id()).expect("readable").cpu_us as f64;
         let (begun, exact) = (ticks(), cpu_us(std::process::id()).expect("readable"));
         while ticks() < begun + 100_000.0 {}
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_may_hold_anything() {
+    fn stat_parsing_allows_parentheses_in_the_process_name() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 1 0 0 0 30 12 0 0 20 0 1 0 5 1 1";
         assert_eq!(ticks_us(stat), Some(42 * 1_000_000 / rustix::param::clock_ticks_per_second()));
     }

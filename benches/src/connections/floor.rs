@@ -29,7 +29,7 @@ pub(super) fn measure(count: usize, resume: bool) -> Result<f64> {
     for n in 0..WARM + count {
         let (nanoseconds, kind) = handshake(&server, &client)?;
         let expected = if resume && n > 0 { HandshakeKind::Resumed } else { HandshakeKind::Full };
-        ensure!(kind == expected, "a handshake was {kind:?}");
+        ensure!(kind == expected, "expected a {expected:?} handshake, got {kind:?}");
         used += if n < WARM { 0 } else { nanoseconds };
     }
     Ok(used as f64 / 1e3 / count as f64)
@@ -81,12 +81,12 @@ fn handshake(server: &Arc<ServerConfig>, client: &Arc<ClientConfig>) -> Result<(
             client.process_new_packets()?;
         }
         if !server.is_handshaking() && !client.is_handshaking() {
-            return Ok((used, server.handshake_kind().context("it is done")?));
+            return Ok((used, server.handshake_kind().context("the handshake kind is unknown")?));
         }
         there.clear();
         back.clear();
     }
-    bail!("no handshake after {FLIGHTS_MAX} flights")
+    bail!("the handshake did not complete in {FLIGHTS_MAX} flights")
 }
 
 /// Returns the CPU time of this thread in nanoseconds.
@@ -100,9 +100,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn resumed_ones_need_less() {
+    fn resumed_handshakes_use_less_cpu_time() {
         let (full, resumed) =
-            (measure(50, false).expect("they agree"), measure(50, true).expect("they agree"));
+            (measure(50, false).expect("handshakes succeed"), measure(50, true).expect("handshakes succeed"));
         assert!(0.0 < resumed && resumed < full, "{resumed} {full}");
     }
 }

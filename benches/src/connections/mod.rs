@@ -66,13 +66,14 @@ struct Measured {
 
 /// Measures each server in turn, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
-    ensure!(arguments.runs > 0, "--runs: 0 is none");
-    ensure!(arguments.threads > 0, "--threads: 0 is none");
+    ensure!(arguments.runs > 0, "--runs must be at least 1");
+    ensure!(arguments.threads > 0, "--threads must be at least 1");
     raise_descriptors(arguments.connections.max(arguments.handshakes))?;
     let machine = Machine::read();
     println!("{machine}");
     println!(
-        "TLS 1.3 mutual, P-256, X25519, MQTT 3.1.1; {} handshakes of each kind, {} at a time; {} idle connections; {} run(s)",
+        "mutual TLS 1.3, P-256, X25519, MQTT 3.1.1; {} handshakes of each kind, {} at a time; \
+         {} idle connections; {} run(s)",
         arguments.handshakes, arguments.threads, arguments.connections, arguments.runs
     );
     let servers = Box::pin(Servers::start(&arguments.servers, arguments.worker_threads)).await?;
@@ -108,7 +109,7 @@ async fn measure(arguments: &Arguments, server: &Server, round: usize) -> Result
             threads: arguments.threads,
         };
         let shaken = Load::handshakes(job(false)).await?;
-        ensure!(shaken.resumed == 0, "{} were resumed", shaken.resumed);
+        ensure!(shaken.resumed == 0, "{} handshakes were unexpectedly resumed", shaken.resumed);
         full = Some(shaken.server_cpu_us / shaken.count as f64);
         full_per_s = Some(shaken.count as f64 / shaken.seconds);
         end = Some(shaken.ends_cpu_us / shaken.count as f64);
@@ -123,7 +124,7 @@ async fn measure(arguments: &Arguments, server: &Server, round: usize) -> Result
         resumed = match shaken.resumed {
             0 => None,
             of if of == shaken.count => Some(shaken.server_cpu_us / shaken.count as f64),
-            of => bail!("{of} of {} handshakes were resumed", shaken.count),
+            of => bail!("only {of} of {} handshakes were resumed", shaken.count),
         };
         floor_full = Some(floor::measure(FLOOR, false)?);
         floor_resumed = Some(floor::measure(FLOOR, true)?);
@@ -166,7 +167,8 @@ fn raise_descriptors(connections: usize) -> Result<()> {
     let needed = connections as u64 + 500;
     ensure!(
         maximum.is_none_or(|maximum| maximum >= needed),
-        "--connections, --handshakes: {connections} need {needed} file descriptors, and ulimit -Hn is {maximum:?}"
+        "{connections} connections need {needed} file descriptors, but ulimit -Hn is {maximum:?}; \
+         raise the limit, or lower --connections and --handshakes"
     );
     Ok(())
 }
@@ -177,21 +179,21 @@ fn print(servers: &Servers, runs: &[Measured]) {
         [] => println!("  {name:<58} not measured"),
         _ => println!("  {name:<58} {}", Median::of(figures)),
     };
-    println!("in memory, the server's side by the TLS library alone");
-    row("CPU of a full handshake, µs", runs.iter().filter_map(|run| run.floor_full_us).collect());
-    row("CPU of a resumed handshake, µs", runs.iter().filter_map(|run| run.floor_resumed_us).collect());
+    println!("baseline: the server side of the TLS library alone, in memory");
+    row("CPU per full handshake, µs", runs.iter().filter_map(|run| run.floor_full_us).collect());
+    row("CPU per resumed handshake, µs", runs.iter().filter_map(|run| run.floor_resumed_us).collect());
     for server in &servers.running {
         println!("{}", server.kind);
         let of_this = |figure: fn(&Measured) -> Option<f64>| {
             runs.iter().filter(|run| run.server == server.kind).filter_map(figure).collect()
         };
-        row("CPU of a full handshake with CONNECT, µs", of_this(|run| run.full_us));
+        row("CPU per full handshake with CONNECT, µs", of_this(|run| run.full_us));
         if server.kind == Kind::Revoq {
-            row("the same with a known password in CONNECT, µs", of_this(|run| run.login_us));
+            row("CPU per full handshake with a cached password, µs", of_this(|run| run.login_us));
         }
-        row("CPU of a resumed handshake with CONNECT, µs", of_this(|run| run.resumed_us));
-        row("CPU of the end of a connection, µs", of_this(|run| run.end_us));
-        row("full handshakes in a second", of_this(|run| run.full_per_s));
-        row("memory of an idle connection, KiB", of_this(|run| run.idle_kib));
+        row("CPU per resumed handshake with CONNECT, µs", of_this(|run| run.resumed_us));
+        row("CPU per connection close, µs", of_this(|run| run.end_us));
+        row("full handshakes per second", of_this(|run| run.full_per_s));
+        row("memory per idle connection, KiB", of_this(|run| run.idle_kib));
     }
 }

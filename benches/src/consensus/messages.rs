@@ -43,7 +43,7 @@ impl Entry {
 }
 
 fn count<T>(list: &[T]) -> u32 {
-    u32::try_from(list.len()).expect("an entry has no more than fit into a command")
+    u32::try_from(list.len()).expect("an entry has fewer than 2^32 items")
 }
 
 /// Returns the global position of the message at `place` in entry `index`.
@@ -128,7 +128,7 @@ fn key(kind: u8, session: u32, position: u64) -> Vec<u8> {
 /// Counts the messages that remain in `reader`.
 pub(super) fn left(reader: &dyn Reader) -> Result<usize> {
     let (from, to) = (key(b'M', 0, 0), key(b'N', 0, 0));
-    Ok(reader.scan(&from, &to, usize::MAX).context("reading what is left")?.len())
+    Ok(reader.scan(&from, &to, usize::MAX).context("reading the remaining messages")?.len())
 }
 
 #[cfg(test)]
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_finished_is_gone() -> Result<()> {
+    fn finished_messages_are_deleted() -> Result<()> {
         let (machine, mut rows) = (Messages { reads: true }, MemoryStore::new());
         let mut apply = |index, entry: Entry| {
             let applied = machine.apply(&rows, index, &entry.encode(|_| {}))?;
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(apply(1, Entry { stored: vec![7, 8, 7], finished: Vec::new() })?, 3);
         let finished = vec![(7, vec![position(1, 0), position(1, 2)])];
         assert_eq!(apply(2, Entry { stored: vec![8], finished: finished.clone() })?, 2);
-        assert!(apply(3, Entry { stored: Vec::new(), finished }).is_err(), "nothing is finished twice");
+        assert!(apply(3, Entry { stored: Vec::new(), finished }).is_err(), "a message cannot be finished twice");
         Ok(())
     }
 }

@@ -40,13 +40,13 @@ pub(crate) struct Arguments {
     /// Threads per replica.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Duration of a measurement.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
     /// Warm-up time before each measurement, in milliseconds.
     #[arg(long, default_value_t = 1_000)]
     warm_ms: u64,
-    /// Measurements of each kind.
+    /// Repetitions of each measurement.
     #[arg(long, default_value_t = 3)]
     runs: usize,
     /// Directory for the stores; by default the temporary directory. Use a disk, not an in-memory file
@@ -73,16 +73,17 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
         ("threads", arguments.threads),
         ("rate", arguments.rate.unwrap_or(1)),
     ] {
-        ensure!(value > 0, "--{name}: 0 is none");
+        ensure!(value > 0, "--{name} must be at least 1");
     }
-    ensure!(arguments.seconds > 0, "--seconds: 0 is no time");
+    ensure!(arguments.seconds > 0, "--seconds must be at least 1");
     let fits = |messages: &usize| (1..=MESSAGES_MAX).contains(messages);
-    ensure!(arguments.messages.iter().all(fits), "--messages: an entry has 1 to {MESSAGES_MAX}");
+    ensure!(arguments.messages.iter().all(fits), "--messages must be from 1 to {MESSAGES_MAX}");
     let machine = Machine::read();
     println!("{machine}");
     println!(
-        "three replicas in one process, each with a store of its own and fsync; messages of {MESSAGE_BYTES} bytes, stored, \
-         finished and deleted; {} sessions, {} entries at a time, {} run(s) of {} s",
+        "three replicas in one process, each with its own store and fsync; \
+         messages of {MESSAGE_BYTES} bytes, stored, finished and deleted; \
+         {} sessions, {} entries in flight, {} run(s) of {} s",
         arguments.sessions, arguments.in_flight, arguments.runs, arguments.seconds
     );
     println!("medians of the runs [lowest – highest]");
@@ -107,14 +108,14 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
 
 fn print(pace: Pace, runs: &[Run]) {
     match pace {
-        Pace::Full(messages) => println!("{messages} message(s) an entry"),
-        Pace::Steady(rate) => println!("{rate} messages a second"),
+        Pace::Full(messages) => println!("{messages} message(s) per entry"),
+        Pace::Steady(rate) => println!("{rate} messages per second"),
     }
     let row =
         |name, figure: fn(&Run) -> f64| println!("  {name:<44} {}", Median::of(runs.iter().map(figure)));
-    row("messages a second", |run| run.messages_per_s);
-    row("entries a second", |run| run.entries_per_s);
-    row("processor time for a message, µs", |run| run.cpu_us);
-    row("until it is applied, ms, p50", |run| run.latency.p50_us / 1e3);
-    row("until it is applied, ms, p99", |run| run.latency.p99_us / 1e3);
+    row("messages per second", |run| run.messages_per_s);
+    row("entries per second", |run| run.entries_per_s);
+    row("CPU per message, µs", |run| run.cpu_us);
+    row("latency until applied, ms, p50", |run| run.latency.p50_us / 1e3);
+    row("latency until applied, ms, p99", |run| run.latency.p99_us / 1e3);
 }

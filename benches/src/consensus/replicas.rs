@@ -54,7 +54,7 @@ impl Replicas {
         }
         let mut leadership = replicas.leader().leadership();
         let leads = tokio::time::timeout(PATIENCE, leadership.wait_for(|now| now.is_leader)).await;
-        leads.context("the first replica does not lead")??;
+        leads.context("the first replica did not become the leader")??;
         Ok(replicas)
     }
 

@@ -48,7 +48,7 @@ pub(super) async fn run(arguments: &Arguments, pace: Pace, folder: &Path) -> Res
     proposer.propose(Duration::from_millis(arguments.warm_ms)).await?;
     let run = proposer.propose(Duration::from_secs(arguments.seconds)).await?;
     let (kept, unfinished) = (left(&replicas.leader().reader()?)?, proposer.load.unfinished());
-    ensure!(kept == unfinished, "{kept} messages are stored, and {unfinished} are not finished");
+    ensure!(kept == unfinished, "{kept} messages are stored, but {unfinished} are unfinished");
     replicas.stop().await;
     Ok(run)
 }
@@ -89,11 +89,11 @@ impl Proposer<'_> {
                 if over { break } else { continue }
             };
             let index = outcome?.index;
-            ensure!(index > self.newest, "entry {index} comes after {}", self.newest);
+            ensure!(index > self.newest, "entry {index} was applied after entry {}", self.newest);
             self.newest = index;
             self.load.stored(index, &sessions);
             messages += sessions.len();
-            latencies.push(u64::try_from(latency.as_nanos()).context("a latency")?);
+            latencies.push(u64::try_from(latency.as_nanos()).context("the latency overflows u64")?);
         }
         let (seconds, cpu) = (begun.elapsed().as_secs_f64(), cpu_us(std::process::id())? - cpu);
         Ok(Run {

@@ -35,7 +35,7 @@ pub(crate) async fn subscribe(client: &mut Client, topic: &str) -> Result<()> {
     client.send(&Packet::Subscribe(subscribe)).await?;
     match client.read().await? {
         Some(Packet::SubAck(ack)) if ack.reasons == [ReasonCode::GrantedQos1] => Ok(()),
-        other => bail!("{topic}: not subscribed: {other:?}"),
+        other => bail!("subscribing to {topic} failed: {other:?}"),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Clients in separate processes, so that their file descriptors and memory are not attributed to brokers.
 //!
-//! The parent writes one [`Job`] as a line of JSON. The worker opens its sessions and writes one line per
-//! [`Report`]. When the parent closes the worker's standard input, the worker reports its flows and exits.
+//! The parent writes one [`FleetJob`] as a line of JSON. The worker opens its sessions and writes one line
+//! per [`FleetReport`]. When its standard input closes, the worker reports its flows and exits.
 
 mod flow;
 mod process;

@@ -23,7 +23,7 @@ impl Publisher {
 
     /// Appends the next message.
     pub(super) fn put(&mut self, publisher: usize, sent_ns: u64, out: &mut Vec<u8>) {
-        let publisher = u32::try_from(publisher).expect("there are not so many");
+        let publisher = u32::try_from(publisher).expect("fewer than 2^32 publishers");
         self.template.put(Stamp { publisher, sequence: self.sent, sent_ns }, out);
         self.sent += 1;
     }
@@ -34,7 +34,7 @@ impl Publisher {
                 self.acknowledged = (self.acknowledged + 1).min(self.sent);
             }
             Frame::Ack { kind: PacketType::PubRec, packet_id } => put_ack(PacketType::PubRel, packet_id, out),
-            ref other => bail!("a publisher does not expect {other:?}"),
+            ref other => bail!("a publisher received an unexpected packet: {other:?}"),
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Subscriber {
             usize::try_from(stamp.publisher).ok().and_then(|publisher| publisher.checked_sub(self.first));
         let stream = index.and_then(|index| self.streams.get_mut(index));
         stream
-            .with_context(|| format!("a message of publisher {} is not for it", stamp.publisher))?
+            .with_context(|| format!("received an unexpected message from publisher {}", stamp.publisher))?
             .take(stamp.sequence);
         Ok(())
     }
@@ -107,6 +107,6 @@ pub(super) fn stamped(frame: &Frame<'_>) -> Result<Option<Stamp>> {
     match frame {
         Frame::Publish { payload, .. } => Stamp::read(payload).map(Some),
         Frame::Ack { kind: PacketType::PubRel, .. } => Ok(None),
-        other => bail!("a subscriber does not expect {other:?}"),
+        other => bail!("a subscriber received an unexpected packet: {other:?}"),
     }
 }

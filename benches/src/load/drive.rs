@@ -196,7 +196,7 @@ impl<'a> Drive<'a> {
         for event in events.drain(..) {
             let (flags, data) = (event.flags, event.data.u64());
             if data == TIMER {
-                let timer = self.timer.as_ref().context("only a timer has this number")?;
+                let timer = self.timer.as_ref().context("a timer event arrived without a timer")?;
                 rustix::io::read(timer, &mut [0; 8])?;
                 continue;
             }

@@ -17,7 +17,7 @@ const SETTLE: Duration = Duration::from_millis(300);
 
 /// Opens the job's connections on several threads, then closes them.
 pub(super) fn run(job: &Handshakes) -> Result<Shaken> {
-    let credentials = job.target.tls.as_ref().context("a handshake is of TLS")?;
+    let credentials = job.target.tls.as_ref().context("measuring handshakes requires a TLS target")?;
     // Each thread keeps its own ticket, as a device does. With a shared store, threads would take each
     // other's tickets and sometimes find none.
     let configs = (0..job.threads).map(|_| tls(credentials, job.resume)).collect::<Result<Vec<_>>>()?;

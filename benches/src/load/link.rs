@@ -61,7 +61,7 @@ impl Link {
         let tls = match tls {
             None => None,
             Some(config) => {
-                let name = ServerName::try_from("localhost").expect("localhost is a name");
+                let name = ServerName::try_from("localhost").expect("a valid server name");
                 let mut tls = ClientConnection::new(config.clone(), name)?;
                 tls.set_buffer_limit(None);
                 tls.complete_io(&mut &socket).context("TLS handshake")?;
@@ -76,7 +76,7 @@ impl Link {
             (connect.username, connect.password) = (Some(username.parse()?), Some(password.clone().into()));
         }
         let answer = link.ask(&Packet::Connect(Box::new(connect)), PacketType::ConnAck)?;
-        ensure!(answer.get(3) == Some(&0), "{client_id} is not let in: CONNACK {answer:02x?}");
+        ensure!(answer.get(3) == Some(&0), "the connection of {client_id} was rejected: CONNACK {answer:02x?}");
         Ok(link)
     }
 
@@ -95,7 +95,7 @@ impl Link {
             subscriptions: vec![Subscription { filter: filter.parse()?, options }],
         };
         let answer = self.ask(&Packet::Subscribe(subscribe), PacketType::SubAck)?;
-        ensure!(answer.last() == Some(&(qos as u8)), "{filter} is not granted: SUBACK {answer:02x?}");
+        ensure!(answer.last() == Some(&(qos as u8)), "subscribing to {filter} failed: SUBACK {answer:02x?}");
         Ok(())
     }
 
@@ -115,7 +115,7 @@ impl Link {
         let mut scratch = [0; OPENING_SCRATCH];
         loop {
             if let Some((frame, size)) = frame(&self.input)? {
-                ensure!(frame == Frame::Other(expected), "{expected:?} was expected: {frame:?}");
+                ensure!(frame == Frame::Other(expected), "expected {expected:?}, got {frame:?}");
                 return Ok(self.input.drain(..size).collect());
             }
             self.read_once(&mut scratch)?;
@@ -127,7 +127,7 @@ impl Link {
         self.socket.set_nonblocking(true)
     }
 
-    /// Returns the buffer of packets for [`Link::flush`] to write.
+    /// Returns the buffer of packets for [`LoadConnection::flush`] to write.
     pub(super) fn output(&mut self) -> &mut Vec<u8> {
         &mut self.output
     }
@@ -187,7 +187,7 @@ impl Link {
             let (start, plain) = (self.input.len(), state.plaintext_bytes_to_read());
             self.input.resize(start + plain, 0);
             tls.reader().read_exact(&mut self.input[start..])?;
-            ensure!(!state.peer_has_closed(), "the server closed TLS");
+            ensure!(!state.peer_has_closed(), "the server closed the TLS session");
         }
         Ok(count)
     }
@@ -225,7 +225,7 @@ pub(super) fn in_threads(
                 scope.spawn(move || mine.map(|n| open(thread, n)).collect::<Result<Vec<_>>>())
             })
             .collect();
-        threads.into_iter().map(|thread| thread.join().expect("it does not panic")).collect()
+        threads.into_iter().map(|thread| thread.join().expect("the thread does not panic")).collect()
     })
 }
 

@@ -85,7 +85,7 @@ pub(crate) struct Messages {
     pub(crate) measured: Duration,
 }
 
-/// The results of a [`Messages`] job.
+/// The results of a [`MessagesJob`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Delivered {
     /// Deliveries during the measured interval.
@@ -111,7 +111,7 @@ pub(crate) struct Handshakes {
     pub(crate) threads: usize,
 }
 
-/// The results of a [`Handshakes`] job.
+/// The results of a [`HandshakesJob`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Shaken {
     pub(crate) count: usize,
@@ -157,7 +157,7 @@ impl Load {
         match Load::ask(Job::Messages(job)).await?.1 {
             Answer::Delivered(delivered) => Ok(*delivered),
             Answer::Failed(why) => bail!(why),
-            other => bail!("another answer was expected: {other:?}"),
+            other => bail!("unexpected response from the load process: {other:?}"),
         }
     }
 
@@ -166,7 +166,7 @@ impl Load {
         match Load::ask(Job::Handshakes(job)).await?.1 {
             Answer::Shaken(shaken) => Ok(shaken),
             Answer::Failed(why) => bail!(why),
-            other => bail!("another answer was expected: {other:?}"),
+            other => bail!("unexpected response from the load process: {other:?}"),
         }
     }
 
@@ -175,7 +175,7 @@ impl Load {
         match Load::ask(Job::Idle(job)).await? {
             (load, Answer::Open) => Ok(load),
             (_, Answer::Failed(why)) => bail!(why),
-            (_, other) => bail!("another answer was expected: {other:?}"),
+            (_, other) => bail!("unexpected response from the load process: {other:?}"),
         }
     }
 
@@ -194,7 +194,7 @@ impl Load {
 /// Runs one job, then exits the process when standard input closes.
 pub(crate) async fn worker() -> Result<()> {
     let mut orders = Orders::new();
-    let job: Job = orders.next().await?.context("a job")?;
+    let job: Job = orders.next().await?.context("no job on standard input")?;
     // The connections stay open until the process exits.
     let (done, _open) = match tokio::task::spawn_blocking(move || carry_out(job)).await? {
         Ok((done, open)) => (done, open),

@@ -66,24 +66,24 @@ mod tests {
     }
 
     #[test]
-    fn each_once_and_in_order() {
+    fn messages_in_order_count_as_delivered() {
         assert_eq!(counts(4, &[0, 1, 2, 3]), (4, 0, 0, 0));
     }
 
     #[test]
-    fn what_never_came_is_lost_also_at_the_end() {
+    fn missing_messages_count_as_lost_including_the_last_ones() {
         assert_eq!(counts(5, &[0, 2, 3]), (3, 2, 0, 0));
         assert_eq!(counts(2, &[]), (0, 2, 0, 0));
     }
 
     #[test]
-    fn what_came_late_is_reordered_and_what_came_again_is_a_duplicate() {
+    fn late_messages_count_as_reordered_and_repeats_as_duplicates() {
         assert_eq!(counts(3, &[0, 2, 1]), (3, 0, 0, 1));
         assert_eq!(counts(3, &[0, 1, 1, 2, 0]), (3, 0, 2, 0));
     }
 
     #[test]
-    fn what_is_written_off_may_still_come() {
+    fn written_off_message_can_still_arrive() {
         let mut stream = Stream::default();
         stream.take(0);
         stream.write_off(3);

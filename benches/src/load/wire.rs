@@ -31,7 +31,7 @@ pub(super) enum Frame<'a> {
 /// Returns the first packet in `buffer` and its length, or `None` if the packet is incomplete.
 pub(super) fn frame(buffer: &[u8]) -> Result<Option<(Frame<'_>, usize)>> {
     let Peek::Frame(size) = peek(buffer, PACKET_MAX)? else { return Ok(None) };
-    let Some(kind) = PacketType::of(buffer[0]) else { bail!("no packet type: {:#x}", buffer[0]) };
+    let Some(kind) = PacketType::of(buffer[0]) else { bail!("invalid packet type: {:#x}", buffer[0]) };
     let packet = &buffer[..size];
     // The fixed header ends at the first Remaining Length byte without the continuation bit.
     let head = 2 + packet[1..].iter().take_while(|byte| **byte & 0x80 != 0).count();
@@ -39,7 +39,7 @@ pub(super) fn frame(buffer: &[u8]) -> Result<Option<(Frame<'_>, usize)>> {
     let frame = match kind {
         PacketType::Publish => publish(packet[0] >> 1 & 3, body)?,
         PacketType::PubAck | PacketType::PubRec | PacketType::PubRel | PacketType::PubComp => {
-            ensure!(body.len() == 2, "{kind:?} of {} bytes", body.len());
+            ensure!(body.len() == 2, "{kind:?} has an invalid length of {} bytes", body.len());
             Frame::Ack { kind, packet_id: u16::from_be_bytes([body[0], body[1]]) }
         }
         other => Frame::Other(other),
@@ -48,7 +48,7 @@ pub(super) fn frame(buffer: &[u8]) -> Result<Option<(Frame<'_>, usize)>> {
 }
 
 fn publish(qos: u8, body: &[u8]) -> Result<Frame<'_>> {
-    let cut = || anyhow::anyhow!("a PUBLISH is cut short");
+    let cut = || anyhow::anyhow!("truncated PUBLISH");
     let (length, rest) = body.split_first_chunk().ok_or_else(cut)?;
     let rest = rest.get(usize::from(u16::from_be_bytes(*length))..).ok_or_else(cut)?;
     if qos == 0 {
@@ -94,7 +94,7 @@ impl Stamp {
                 sent_ns: u64::from_be_bytes(*sent),
             })
         });
-        stamp.ok_or_else(|| anyhow::anyhow!("a payload of {} bytes is not ours", payload.len()))
+        stamp.ok_or_else(|| anyhow::anyhow!("a payload of {} bytes is too short to hold a stamp", payload.len()))
     }
 
     fn bytes(self) -> [u8; STAMP] {
@@ -116,7 +116,7 @@ pub(super) struct Template {
 
 impl Template {
     pub(super) fn new(topic: Topic, qos: QoS, payload: usize) -> Result<Template> {
-        ensure!(payload >= STAMP, "a payload has at least {STAMP} bytes");
+        ensure!(payload >= STAMP, "--payload must be at least {STAMP} bytes");
         let publish = Publish {
             dup: false,
             qos,
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_what_the_codec_reads_and_what_is_read_here() {
+    fn stamped_publish_decodes_with_both_parsers() {
         for (qos, packet_id) in [(QoS::AtMostOnce, 0), (QoS::AtLeastOnce, 1), (QoS::ExactlyOnce, 1)] {
             let stamp = Stamp { publisher: 7, sequence: 65_535, sent_ns: 1 << 60 };
             let mut out = vec![];
@@ -165,16 +165,16 @@ mod tests {
             let packet = decode(Bytes::from(out.clone()), Version::V311).expect("well-formed");
             let Packet::Publish(publish) = packet else { panic!("{packet:?}") };
             assert_eq!((publish.qos, publish.packet_id.map_or(0, PacketId::get)), (qos, packet_id));
-            assert_eq!(Stamp::read(&publish.payload).expect("ours"), stamp);
+            assert_eq!(Stamp::read(&publish.payload).expect("a stamped payload"), stamp);
             out.push(0xD0);
-            let (frame, size) = frame(&out).expect("well-formed").expect("whole");
+            let (frame, size) = frame(&out).expect("well-formed").expect("a complete packet");
             let expected = Frame::Publish { qos: qos as u8, packet_id, payload: &publish.payload };
             assert_eq!((frame, size), (expected, out.len() - 1));
         }
     }
 
     #[test]
-    fn acknowledgements_are_those_of_the_codec() {
+    fn acknowledgements_match_the_codec() {
         for kind in [PacketType::PubAck, PacketType::PubRec, PacketType::PubRel, PacketType::PubComp] {
             let mut out = vec![];
             put_ack(kind, 258, &mut out);
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_packet_waits() {
+    fn incomplete_packet_is_not_parsed() {
         let mut out = vec![];
         template(QoS::AtLeastOnce).put(Stamp { publisher: 0, sequence: 0, sent_ns: 0 }, &mut out);
         for size in 0..out.len() {

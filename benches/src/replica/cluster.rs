@@ -80,7 +80,7 @@ impl Cluster {
 
     /// Returns replica `n`, which must be running.
     pub(crate) fn replica(&mut self, n: usize) -> Result<&mut Replica> {
-        self.replicas[n].as_mut().with_context(|| format!("replica {} does not run", n + 1))
+        self.replicas[n].as_mut().with_context(|| format!("replica {} is not running", n + 1))
     }
 
     /// Waits for a leader and returns it.
@@ -102,7 +102,7 @@ impl Cluster {
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
-        bail!("no replica leads within {LED_WITHIN:?}")
+        bail!("no leader was elected within {LED_WITHIN:?}")
     }
 
     /// Connects to the leader as the first administrator.
@@ -116,7 +116,7 @@ impl Cluster {
         let bundle = Bundle::parse(&self.replica(0)?.bundle()?)?;
         let mut roots =
             revoq_proto::pem::decode_all("authority", revoq_proto::pem::CERTIFICATE, &bundle.authority)?;
-        roots.pop().context("the bundle has an authority")
+        roots.pop().context("the bundle has no authority")
     }
 
     /// Returns the process IDs of the running replicas.
@@ -137,7 +137,7 @@ impl Cluster {
 
     /// Kills a replica to simulate a crash.
     pub(crate) async fn kill(&mut self, n: usize) -> Result<()> {
-        let mut replica = self.replicas[n].take().context("it runs")?;
+        let mut replica = self.replicas[n].take().context("the replica is not running")?;
         replica.kill().await
     }
 

@@ -67,7 +67,7 @@ fn certificate(n: usize, authority: &AuthorityName, not_after: Millis) -> NewCer
     NewCertificate {
         id: CertificateId(id),
         tenant: TenantName::default(),
-        device: format!("device-{}", n / PER_DEVICE).parse().expect("a device's name"),
+        device: format!("device-{}", n / PER_DEVICE).parse().expect("a valid device name"),
         authority: Some(authority.clone()),
         fingerprint: Fingerprint::of(&der),
         serial: Serial::from_bytes(&der[..16]).expect("16 bytes"),

@@ -17,7 +17,7 @@ pub(crate) use cluster::{Cluster, Kept};
 pub(crate) use fill::fingerprint;
 pub(crate) use work::worker;
 
-/// The authority of the certificates that [`Fill`] creates, in the tenant `default`.
+/// The authority of the certificates that [`FillRequest`] creates, in the tenant `default`.
 pub(crate) const AUTHORITY: &str = "factory";
 pub(crate) const TENANT: &str = "default";
 
@@ -96,7 +96,7 @@ impl Replica {
         let mut process = Process::start("replica")?;
         match process.ask(job).await? {
             Answer::Started { address } => Ok(Replica { process, address, data: job.data.clone() }),
-            other => bail!("{} does not start: {other:?}", job.name),
+            other => bail!("{} failed to start: {other:?}", job.name),
         }
     }
 
@@ -117,14 +117,14 @@ impl Replica {
     async fn token(&mut self, order: &Order) -> Result<String> {
         match self.process.ask(order).await? {
             Answer::Token(token) => Ok(token),
-            other => bail!("a token was expected: {other:?}"),
+            other => bail!("expected a token, got {other:?}"),
         }
     }
 
     pub(crate) async fn leads(&mut self) -> Result<bool> {
         match self.process.ask(&Order::Leads).await? {
             Answer::Leads(leads) => Ok(leads),
-            other => bail!("a yes or no was expected: {other:?}"),
+            other => bail!("expected the leadership status, got {other:?}"),
         }
     }
 
@@ -132,14 +132,14 @@ impl Replica {
     pub(crate) async fn applied_at(&mut self, revisions: Vec<u64>) -> Result<Vec<Option<u64>>> {
         match self.process.ask(&Order::AppliedAt(revisions)).await? {
             Answer::AppliedAt(moments) => Ok(moments),
-            other => bail!("moments were expected: {other:?}"),
+            other => bail!("expected timestamps, got {other:?}"),
         }
     }
 
     pub(crate) async fn fill(&mut self, fill: Fill) -> Result<Filled> {
         match self.process.ask(&Order::Fill(fill)).await? {
             Answer::Filled(filled) => Ok(filled),
-            other => bail!("the state is not made: {other:?}"),
+            other => bail!("generating the certificates failed: {other:?}"),
         }
     }
 

@@ -15,7 +15,7 @@ const TOKEN_TTL: Duration = Duration::from_secs(6 * 3_600);
 /// Starts a replica and handles requests until it is stopped.
 pub(crate) async fn worker() -> Result<()> {
     let mut orders = Orders::new();
-    let job: Job = orders.next().await?.context("a job")?;
+    let job: Job = orders.next().await?.context("no job on standard input")?;
     let replica = match Box::pin(revoq_control::Replica::start(config(job))).await {
         Ok(replica) => replica,
         Err(error) => return answer(&Answer::Failed(error.to_string())).await,
@@ -56,6 +56,6 @@ async fn carry_out(replica: &revoq_control::Replica, order: Order) -> Result<Ans
             Answer::AppliedAt(revisions.into_iter().map(moment).collect())
         }
         Order::Fill(wanted) => Answer::Filled(fill(replica, wanted).await?),
-        Order::Stop => unreachable!("it ends the process"),
+        Order::Stop => unreachable!("the request loop handles Stop"),
     })
 }

@@ -100,7 +100,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<Run> {
 
 pub(crate) fn print(runs: &[Run]) {
     println!("microseconds; medians of the runs [lowest – highest]");
-    row("floor, p50", runs, |run| run.floor.p50_us);
+    row("baseline, p50", runs, |run| run.floor.p50_us);
     row("commit → all gates of all nodes", runs, |run| run.commit_to_all_gates_us);
     row("commit → last socket closed", runs, |run| run.commit_to_last_socket_us);
     for node in 0..runs[0].commit_to_gates_us.len() {
@@ -109,7 +109,8 @@ pub(crate) fn print(runs: &[Run]) {
     }
     for run in runs {
         println!(
-            "sessions cut {} (told why {}), wrongly cut {}, wrongly left {}; messages of others acknowledged {}, lost {}",
+            "sessions cut {} (with DISCONNECT {}), wrongly cut {}, wrongly left open {}; \
+             other sessions' messages acknowledged {}, lost {}",
             run.verdict.cut,
             run.verdict.told_why,
             run.verdict.wrongly_cut,

@@ -32,16 +32,17 @@ pub(crate) struct Arguments {
     /// Certificates that the sessions use.
     #[arg(long, default_value_t = 1_000)]
     certificates: usize,
-    /// root: registered certificates in the large fleet. The small fleet has --certificates.
+    /// For scenario root: registered certificates in the large fleet. The small fleet has --certificates.
     #[arg(long, default_value_t = 1_000_000)]
     registered: usize,
-    /// single: certificates to suspend, one at a time [default: all].
+    /// For scenario single: certificates to suspend, one at a time [default: all].
     #[arg(long)]
     suspensions: Option<usize>,
-    /// authority: sessions per broker, under another authority, that publish to themselves during the cut.
+    /// For scenario authority: sessions per broker, under another authority, that publish to themselves
+    /// during the cut.
     #[arg(long, default_value_t = 20)]
     flows: usize,
-    /// Runs, each with a new cluster; root: suspensions in each of the two clusters.
+    /// Runs, each with a new cluster. For scenario root: suspensions in each of the two clusters.
     #[arg(long, default_value_t = 5)]
     runs: usize,
 }
@@ -82,11 +83,12 @@ struct Line<'a, R> {
 
 /// Runs the scenario `--runs` times, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
-    anyhow::ensure!(arguments.runs > 0, "--runs: 0 is none");
+    anyhow::ensure!(arguments.runs > 0, "--runs must be at least 1");
     let machine = Machine::read();
     println!("{machine}");
     println!(
-        "{} replicas with fsync, {} brokers, {} sessions of {} certificates, TLS 1.3 mutual, MQTT 5.0, {} run(s)",
+        "{} replicas with fsync, {} brokers, {} sessions with {} certificates, \
+         mutual TLS 1.3, MQTT 5.0, {} run(s)",
         arguments.replicas, arguments.brokers, arguments.sessions, arguments.certificates, arguments.runs
     );
     match arguments.scenario {

@@ -74,7 +74,7 @@ async fn trust_hierarchy(scene: &Scene) -> Result<Issuer<'static, KeyPair>> {
         v1::authorities_client::AuthoritiesClient::new(scene.channel.clone()).trust(request).await?;
         issuer = Some(Issuer::new(params, key));
     }
-    issuer.context("there are two authorities")
+    issuer.context("no authority was created")
 }
 
 fn named(name: &str) -> CertificateParams {
@@ -139,7 +139,7 @@ async fn cut(scene: &Scene, job: &Job, transition: v1::Transition, registered: u
     let fence_us = called.elapsed().as_secs_f64() * 1e6;
     ensure!(
         credentials == registered as u64,
-        "{credentials} of {registered} certificates are below the root"
+        "only {credentials} of {registered} certificates are below the root"
     );
     for closed in 0..job.sessions {
         match tokio::time::timeout(CLOSED_WITHIN, fleet.next()).await {

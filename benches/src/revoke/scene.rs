@@ -59,10 +59,10 @@ impl Scene {
         let bundle = Bundle::parse(&std::fs::read_to_string(cluster.bundle_path()?)?)?;
         let mut roots =
             revoq_proto::pem::decode_all("authority", revoq_proto::pem::CERTIFICATE, &bundle.authority)?;
-        let root = roots.pop().context("the bundle has an authority")?;
+        let root = roots.pop().context("the bundle has no authority")?;
         let leader = (0..arguments.replicas)
             .find(|n| cluster.replica(*n).is_ok_and(revoq_control::Replica::is_leader))
-            .context("a replica leads")?;
+            .context("no replica is the leader")?;
         let tls = Tls::Mutual(Identity {
             certificates_pem: bundle.certificate.clone(),
             key_pem: bundle.key.clone(),
@@ -96,8 +96,8 @@ impl Scene {
             };
             let answer = client.issue(request).await?.into_inner();
             // Only the leaf is needed, because brokers know the authority.
-            let chain = vec![answer.chain.first().context("a chain is answered")?.to_vec()];
-            let fingerprint = answer.certificate.context("a certificate is answered")?.fingerprint.to_vec();
+            let chain = vec![answer.chain.first().context("the response has no chain")?.to_vec()];
+            let fingerprint = answer.certificate.context("the response has no certificate")?.fingerprint.to_vec();
             issued.push(Issued { leaf: Leaf { chain, key: answer.private_key.to_vec() }, fingerprint });
         }
         Ok(issued)
@@ -116,7 +116,7 @@ impl Scene {
         let called = now_ns();
         let revision = client.transition(request).await?.into_inner().revision;
         let leader = self.cluster.replica(self.leader)?;
-        let committed = leader.applied_at(revision).context("the leader has applied what it answered")?;
+        let committed = leader.applied_at(revision).context("the leader has not applied the revision")?;
         let committed = nanoseconds(committed);
         let mut gates = Vec::new();
         for mut sweeps in sweeps {
@@ -140,5 +140,5 @@ pub(crate) fn authority(name: &str) -> v1::selector::Selector {
 }
 
 fn nanoseconds(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).expect("a machine is up for less than 500 years")
+    u64::try_from(time.as_nanos()).expect("less than 500 years of uptime")
 }

@@ -15,7 +15,7 @@ use crate::statistics::Spread;
 
 /// The number of suspensions between two baseline samples.
 const FLOOR_EVERY: usize = 5;
-/// A session that is still open after this time counts as wrongly left.
+/// A session that is still open after this time counts as wrongly left open.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
@@ -117,20 +117,20 @@ async fn closed(
 
 pub(crate) fn print(runs: &[Run]) {
     println!("microseconds; medians of the runs [lowest – highest]");
-    row("floor: quorum commit of an empty entry, p50", runs, |run| run.floor.empty_commit.p50_us);
-    row("floor: gRPC round trip on loopback, p50", runs, |run| run.floor.round_trip.p50_us);
-    row("floor, p50", runs, |run| run.floor.p50_us);
-    row("suspension → gate on the farthest node, p50", runs, |run| run.suspension_to_farthest_gate.p50_us);
-    row("suspension → gate on the farthest node, p99", runs, |run| run.suspension_to_farthest_gate.p99_us);
-    row("suspension → gate on the farthest node, max", runs, |run| run.suspension_to_farthest_gate.max_us);
-    row("  … p50 as a multiple of the floor", runs, |run| run.ratio_p50);
+    row("baseline: quorum commit of an empty entry, p50", runs, |run| run.floor.empty_commit.p50_us);
+    row("baseline: gRPC round trip on loopback, p50", runs, |run| run.floor.round_trip.p50_us);
+    row("baseline, p50", runs, |run| run.floor.p50_us);
+    row("suspension → gate on the slowest node, p50", runs, |run| run.suspension_to_farthest_gate.p50_us);
+    row("suspension → gate on the slowest node, p99", runs, |run| run.suspension_to_farthest_gate.p99_us);
+    row("suspension → gate on the slowest node, max", runs, |run| run.suspension_to_farthest_gate.max_us);
+    row("  … p50 as a multiple of the baseline", runs, |run| run.ratio_p50);
     for node in 0..runs[0].commit_to_gate.len() {
         node_rows("commit → gate", node, runs, |run| run.commit_to_gate[node]);
         node_rows("commit → socket closed", node, runs, |run| run.commit_to_socket_closed[node]);
     }
     let total = |figure: fn(&Verdict) -> usize| runs.iter().map(|run| figure(&run.verdict)).sum::<usize>();
     println!(
-        "sessions cut {} (told why {}), wrongly cut {}, wrongly left {}",
+        "sessions cut {} (with DISCONNECT {}), wrongly cut {}, wrongly left open {}",
         total(|verdict| verdict.cut),
         total(|verdict| verdict.told_why),
         total(|verdict| verdict.wrongly_cut),

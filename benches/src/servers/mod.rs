@@ -118,14 +118,14 @@ impl Server {
     ) -> Result<Server> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
         let mut process = command.spawn().with_context(|| format!("starting {command:?}"))?;
-        let id = process.id().context("it has just been started")?;
+        let id = process.id().context("the child process has already exited")?;
         let end = Instant::now() + LISTENS_WITHIN;
         for address in [tcp, tls] {
             while tokio::net::TcpStream::connect(address).await.is_err() {
                 if let Some(status) = process.try_wait()? {
-                    bail!("{command:?} ended: {status}");
+                    bail!("{command:?} exited: {status}");
                 }
-                ensure!(Instant::now() < end, "{command:?} does not listen within {LISTENS_WITHIN:?}");
+                ensure!(Instant::now() < end, "{command:?} is not listening after {LISTENS_WITHIN:?}");
                 tokio::time::sleep(LOOK_EVERY).await;
             }
         }
@@ -204,7 +204,7 @@ impl Servers {
             println!("{:<14} {}", server.kind, server.version);
         }
         for (kind, why) in &self.missing {
-            println!("{kind:<14} left out: {why}");
+            println!("{kind:<14} skipped: {why}");
         }
     }
 }
@@ -236,7 +236,7 @@ fn free<const N: usize>() -> Result<[SocketAddr; N]> {
     let listeners: Vec<TcpListener> =
         (0..N).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
     let addresses = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>()?;
-    Ok(addresses.try_into().expect("as many as were bound"))
+    Ok(addresses.try_into().expect("one address per listener"))
 }
 
 /// Runs `program` and returns the first line of its output, or `None` if it does not exist.

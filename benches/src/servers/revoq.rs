@@ -54,7 +54,7 @@ impl ControlPlane {
     /// Returns the path of `revoq-broker` in the directory of this binary.
     pub(crate) fn program() -> Result<PathBuf> {
         let program = std::env::current_exe()?.with_file_name("revoq-broker");
-        ensure!(program.is_file(), "{} is not built: -p revoq-broker --bins", program.display());
+        ensure!(program.is_file(), "{} is missing; run cargo build -p revoq-broker --bins", program.display());
         Ok(program)
     }
 
@@ -66,7 +66,7 @@ impl ControlPlane {
         worker_threads: Option<usize>,
     ) -> Result<(Server, SocketAddr)> {
         let version = first_line(program, &["--version"]).await?;
-        let version = version.with_context(|| format!("there is no {}", program.display()))?;
+        let version = version.with_context(|| format!("{} does not exist", program.display()))?;
         let [tcp, tls, http] = free()?;
         let mut command = Command::new(program);
         command
@@ -118,6 +118,6 @@ async fn credentials(cluster: &mut Cluster) -> Result<Credentials> {
     };
     v1::passwords_client::PasswordsClient::new(channel).set(request).await?;
     // Only the leaf is needed, because brokers know the authority.
-    let chain = vec![issued.chain.first().context("a chain is answered")?.to_vec()];
+    let chain = vec![issued.chain.first().context("the response has no chain")?.to_vec()];
     Ok(Credentials { root: cluster.root()?, leaf: Leaf { chain, key: issued.private_key.to_vec() } })
 }

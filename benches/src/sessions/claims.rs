@@ -31,9 +31,10 @@ struct Claims {
 pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
     let Arguments { replicas, runs, .. } = arguments;
     let sessions = arguments.sessions.unwrap_or(SESSIONS);
-    ensure!(sessions > 0, "--sessions: 0 is none");
+    ensure!(sessions > 0, "--sessions must be at least 1");
     println!(
-        "{replicas} replicas with fsync; {sessions} clients connect and leave, without sockets and handshakes; {runs} run(s)"
+        "{replicas} replicas with fsync; {sessions} clients connect and disconnect, \
+         without sockets or handshakes; {runs} run(s)"
     );
     let mut scene = Scene::start(arguments).await?;
     let (_, mut gateway) = scene.gateway().await?;
@@ -53,10 +54,10 @@ pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> 
         }
     }
     println!("medians of the runs [lowest – highest]");
-    row("new sessions a second", &all, |run| run.new.per_s);
-    row("processor time for each, µs", &all, |run| run.new.cpu_us);
-    row("sessions that go on, a second", &all, |run| run.again.per_s);
-    row("processor time for each, µs", &all, |run| run.again.cpu_us);
+    row("new sessions per second", &all, |run| run.new.per_s);
+    row("CPU per new session, µs", &all, |run| run.new.cpu_us);
+    row("resumed sessions per second", &all, |run| run.again.per_s);
+    row("CPU per resumed session, µs", &all, |run| run.again.cpu_us);
     let versions = [("revoq", scene.site.version())];
     print_line("sessions", machine, arguments, &versions, &all)?;
     scene.site.stop().await

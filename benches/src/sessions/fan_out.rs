@@ -52,7 +52,7 @@ struct Log {
 
 pub(super) fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
     let sessions = arguments.sessions.unwrap_or(SESSIONS);
-    println!("one message of QoS 1 to {sessions} kept sessions whose clients are away, in memory");
+    println!("one QoS 1 message to {sessions} offline persistent sessions, in memory");
     let mut log = Log::default();
     log.apply(None, &[Command::Greet(PROCESS)])?;
     for first in (0..sessions).step_by(TOGETHER) {
@@ -64,13 +64,13 @@ pub(super) fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
     let Applied { writes, effects } = log.apply(Some(PROCESS), &[Command::Publish(publish)])?;
     let is_stored =
         |effect: &Effect| matches!(effect, Effect::Answer { outcome: Outcome::Published(true), .. });
-    ensure!(effects.iter().any(is_stored), "nobody gets the message: {effects:?}");
+    ensure!(effects.iter().any(is_stored), "the message was not queued for any session: {effects:?}");
     let size = |write: &Write| match write {
         Write::Put(key, value) => key.len() + value.len(),
         Write::Delete(key) | Write::DeleteOnce(key) => key.len(),
     };
     let written = Written { sessions, rows: writes.len(), bytes: writes.iter().map(size).sum() };
-    println!("  one entry, {} rows, {} bytes in all", written.rows, written.bytes);
+    println!("  one entry, {} rows, {} bytes in total", written.rows, written.bytes);
     print_line("sessions", machine, arguments, &[("revoq", env!("CARGO_PKG_VERSION"))], &[written])
 }
 
@@ -95,7 +95,7 @@ impl Log {
         let claims: Vec<_> = names.iter().map(|name| visit::claim(name)).collect();
         let claimed = self.apply(Some(PROCESS), &claims)?.effects;
         let claimed: Vec<(Position, Position)> = claimed.iter().filter_map(claimed_by).collect();
-        ensure!(claimed.len() == names.len(), "not everybody is let in");
+        ensure!(claimed.len() == names.len(), "some claims were rejected");
         let terms = visit::terms();
         let rest = names.iter().zip(&claimed).flat_map(|(name, session)| {
             [visit::subscribe(*session, FILTER, &terms), visit::detach(name, session.1)]

@@ -29,7 +29,7 @@ pub(super) struct Gateway {
     pub(super) last: Position,
 }
 
-/// The state of one call to [`Gateway::visit`].
+/// The state of one call to [`LogClient::connect_and_disconnect`].
 struct Visits {
     clients: Range<usize>,
     subscribes: bool,
@@ -48,7 +48,7 @@ impl Gateway {
         line.open(Vec::new());
         let greeting = MessagesFrame {
             incarnation: Bytes::copy_from_slice(&incarnation),
-            items: line.take_frame().context("it says what is wanted")?.into(),
+            items: line.take_frame().context("the command queue has no initial frame")?.into(),
         };
         frames.send(greeting).await?;
         let heard = MessagesClient::new(replica).serve(ReceiverStream::new(said)).await?.into_inner();
@@ -101,12 +101,12 @@ impl Gateway {
 
     fn answered(&mut self, number: u64, outcome: Outcome, visits: &mut Visits) -> Result<()> {
         let Some(client) = visits.claims.remove(&number) else {
-            ensure!(matches!(outcome, Outcome::Done | Outcome::Subscribed { .. }), "refused: {outcome:?}");
+            ensure!(matches!(outcome, Outcome::Done | Outcome::Subscribed { .. }), "rejected: {outcome:?}");
             visits.left -= usize::from(outcome == Outcome::Done);
             return Ok(());
         };
         let Outcome::Claimed { session, claim, .. } = outcome else {
-            bail!("client {client} is not let in: {outcome:?}")
+            bail!("the claim of client {client} was rejected: {outcome:?}")
         };
         let name = name(client);
         if visits.subscribes {

@@ -28,28 +28,28 @@ pub(crate) struct Arguments {
     /// Worker threads per broker node; by default one fewer than the number of CPUs.
     #[arg(long)]
     worker_threads: Option<usize>,
-    /// fan-out, claims, offline: clients [default: 100000, 20000, 1000000].
+    /// Number of clients. The default is 100000 for fan-out, 20000 for claims and 1000000 for offline.
     #[arg(long)]
     sessions: Option<usize>,
-    /// pairs: publishers, each with its own subscriber.
+    /// For scenario pairs: publishers, each with its own subscriber.
     #[arg(long, default_value_t = 200)]
     pairs: usize,
-    /// pairs: maximum number of messages in flight per publisher.
+    /// For scenario pairs: maximum number of messages in flight per publisher.
     #[arg(long, default_value_t = 40)]
     window: usize,
-    /// pairs, fan-out: payload size in bytes, at least 20.
+    /// For scenarios pairs and fan-out: payload size in bytes, at least 20.
     #[arg(long, default_value_t = 100)]
     payload: usize,
-    /// pairs: warm-up time before each measurement, in milliseconds.
+    /// For scenario pairs: warm-up time before each measurement, in milliseconds.
     #[arg(long, default_value_t = 2_000)]
     warm_ms: u64,
-    /// pairs: duration of each measurement, in seconds.
+    /// For scenario pairs: duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// pairs: skip the comparison with mosquitto.
+    /// For scenario pairs: skip the comparison with mosquitto.
     #[arg(long)]
     alone: bool,
-    /// Rounds.
+    /// Repetitions of the measurement.
     #[arg(long, default_value_t = 3)]
     runs: usize,
 }
@@ -70,7 +70,7 @@ enum Scenario {
 
 /// Runs the scenario, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
-    ensure!(arguments.runs > 0, "--runs: 0 is none");
+    ensure!(arguments.runs > 0, "--runs must be at least 1");
     let machine = Machine::read();
     println!("{machine}");
     match arguments.scenario {

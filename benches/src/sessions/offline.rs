@@ -46,9 +46,9 @@ struct Filled {
 pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
     let Arguments { replicas, runs, .. } = arguments;
     let sessions = arguments.sessions.unwrap_or(SESSIONS);
-    ensure!(*replicas > 1, "--replicas: the others go on while one starts");
+    ensure!(*replicas > 1, "--replicas must be more than 1, because the scenario restarts a replica");
     println!(
-        "{replicas} replicas with fsync, 2 broker nodes; {sessions} sessions, each with a filter of its own"
+        "{replicas} replicas with fsync, 2 broker nodes; {sessions} sessions, each with its own filter"
     );
     let mut scene = Scene::start(arguments).await?;
     tokio::time::sleep(SETTLE).await;
@@ -62,9 +62,9 @@ pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> 
     };
     let node_memory = more(memory(&scene.nodes())?, &nodes);
     let replica_memory = more(memory(&scene.replicas())?, &before);
-    println!("filled in {filled_s:.0} s");
-    println!("  memory of a broker node for each session, bytes       {node_memory:.0}");
-    println!("  memory of a replica for each session, bytes           {replica_memory:.0}");
+    println!("sessions created in {filled_s:.0} s");
+    println!("  broker node memory per session, bytes                {node_memory:.0}");
+    println!("  replica memory per session, bytes                    {replica_memory:.0}");
     let (last, mut restarts) = (gateway.last, Vec::new());
     drop(gateway);
     for n in 0..*runs {
@@ -73,9 +73,9 @@ pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> 
         let now = memory(&scene.replicas())?;
         restarts.push(Started { seconds, memory: (now[n] - before[n]) / sessions as f64 });
     }
-    println!("a replica is killed and starts again; medians of the runs [lowest – highest]");
-    row("until it answers with all sessions, s", &restarts, |run| run.seconds);
-    row("its memory for each session then, bytes", &restarts, |run| run.memory);
+    println!("a replica is killed and restarted; medians of the runs [lowest – highest]");
+    row("time until it serves all sessions, s", &restarts, |run| run.seconds);
+    row("memory per session after the restart, bytes", &restarts, |run| run.memory);
     let filled = Filled { sessions, filled_s, node_memory, replica_memory, restarts };
     print_line("sessions", machine, arguments, &[("revoq", scene.site.version())], &[filled])?;
     scene.site.stop().await
@@ -103,7 +103,7 @@ async fn restart(scene: &mut Scene, n: usize, tls: &Tls, last: Position) -> Resu
         match MessagesClient::new(replica.clone()).retained(request).await {
             Ok(_) => return Ok(begun.elapsed().as_secs_f64()),
             Err(status) if begun.elapsed() > SERVES_WITHIN => {
-                return Err(status).context("it does not serve");
+                return Err(status).context("the restarted replica did not catch up in time");
             }
             Err(_) => tokio::time::sleep(LOOK_EVERY).await,
         }

@@ -39,7 +39,7 @@ struct Route {
 }
 
 pub(super) async fn run(arguments: &Arguments, machine: &Machine) -> Result<()> {
-    ensure!(arguments.pairs > 0 && arguments.window > 0, "--pairs, --window: 0 is none");
+    ensure!(arguments.pairs > 0 && arguments.window > 0, "--pairs and --window must be at least 1");
     let Arguments { replicas, pairs, window, payload, seconds, runs, .. } = arguments;
     println!(
         "{replicas} replicas with fsync, 2 broker nodes, TLS between them; clients over TCP, MQTT 3.1.1; {pairs} pairs, \
@@ -107,11 +107,11 @@ async fn measure(arguments: &Arguments, route: &Route, round: usize) -> Result<M
 fn print(server: Kind, all: &[Measured]) {
     let of_this = || all.iter().filter(|run| run.server == server);
     println!("{server}");
-    row("messages a second for each core of processor time", of_this(), |run| run.per_core);
-    row("messages a second", of_this(), |run| run.messages_per_s);
+    row("messages per second of CPU time", of_this(), |run| run.per_core);
+    row("messages per second", of_this(), |run| run.messages_per_s);
     row("at half that rate: latency, ms, p50", of_this(), |run| run.halved.latency.p50_us / 1e3);
     row("at half that rate: latency, ms, p99", of_this(), |run| run.halved.latency.p99_us / 1e3);
-    row("at half that rate: processor time for a message, µs", of_this(), |run| {
+    row("at half that rate: CPU per message, µs", of_this(), |run| {
         run.halved.server_cpu_us / run.halved.deliveries.max(1) as f64
     });
     let mut counts = Counts::default();

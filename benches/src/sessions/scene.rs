@@ -66,7 +66,7 @@ impl Scene {
                 Err(error) => refused = Some(error),
             }
         }
-        Err(refused.context("there are replicas")?)
+        Err(refused.context("the cluster has no replicas")?)
     }
 
     /// Waits until a node accepts clients.
@@ -76,7 +76,7 @@ impl Scene {
             let probe = Idle { target: self.kept(node), name: format!("probe-{node}"), count: 1, threads: 1 };
             match Load::idle(probe).await {
                 Ok(load) => return load.stop().await,
-                Err(error) if Instant::now() > end => return Err(error).context("the log serves nobody"),
+                Err(error) if Instant::now() > end => return Err(error).context("no client was accepted"),
                 Err(_) => {}
             }
         }

@@ -42,16 +42,16 @@ struct Line<'a> {
 
 /// Generates the state once and starts each broker against it, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
-    anyhow::ensure!(arguments.runs > 0, "--runs: 0 is none");
+    anyhow::ensure!(arguments.runs > 0, "--runs must be at least 1");
     anyhow::ensure!(
         arguments.denied <= arguments.certificates,
-        "--denied: there are not so many certificates"
+        "--denied must not exceed --certificates"
     );
     let machine = Machine::read();
     println!("{machine}");
     println!(
-        "{} replicas with fsync, each a process; {} certificates, {} of them suspended; {} broker(s), each a process of \
-         its own that joins by a token",
+        "{} replicas with fsync, each a process; {} certificates, {} of them suspended; \
+         {} broker(s), each a separate process that joins with a token",
         arguments.replicas, arguments.certificates, arguments.denied, arguments.runs
     );
     let mut cluster = Cluster::start(arguments.replicas, Kept::default()).await?;
@@ -64,7 +64,7 @@ pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
     }
     cluster.stop().await?;
     println!("medians of the runs [lowest – highest]");
-    row("process started → member, ms", &runs, |run| run.member_ms);
+    row("process started → joined, ms", &runs, |run| run.member_ms);
     row("process started → ready, ms", &runs, |run| run.ready_ms);
     row("certificates in the broker's denied set", &runs, |run| run.denied);
     row("memory of the broker, MiB", &runs, |run| run.memory_mib);

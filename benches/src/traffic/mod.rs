@@ -54,7 +54,7 @@ pub(crate) struct Traffic {
     /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// Rounds. Each measures every cell once on every server.
+    /// Rounds. Each measures every combination of shape, QoS, transport and pressure on every server.
     #[arg(long, default_value_t = 3)]
     pub(crate) runs: usize,
 }
@@ -69,7 +69,7 @@ pub(crate) struct Route {
     pub(crate) processes: Vec<u32>,
 }
 
-/// The results for one cell on one server in one round. `S` identifies the server.
+/// The results for one traffic case on one server in one round. `S` identifies the server.
 #[derive(Debug, Serialize)]
 pub(crate) struct Measured<S> {
     cell: Cell,
@@ -85,10 +85,10 @@ pub(crate) struct Measured<S> {
 
 impl Traffic {
     pub(crate) fn check(&self) -> Result<()> {
-        ensure!(self.runs > 0, "--runs: 0 is none");
-        ensure!(self.clients > 0 && self.clients <= TO_ONE_MAX, "--clients: 1 to {TO_ONE_MAX}");
-        ensure!(self.window > 0 && self.window < 60_000, "--window: 1 to 59999");
-        ensure!(self.qos.iter().all(|qos| *qos <= 2), "--qos: 0, 1 or 2");
+        ensure!(self.runs > 0, "--runs must be at least 1");
+        ensure!(self.clients > 0 && self.clients <= TO_ONE_MAX, "--clients must be from 1 to {TO_ONE_MAX}");
+        ensure!(self.window > 0 && self.window < 60_000, "--window must be from 1 to 59999");
+        ensure!(self.qos.iter().all(|qos| *qos <= 2), "--qos must be 0, 1 or 2");
         Ok(())
     }
 
@@ -132,7 +132,8 @@ impl std::fmt::Display for Traffic {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "MQTT 3.1.1, {} bytes, {} client(s) on the side that has many; window {}, rate {}/s; {} s, {} run(s)",
+            "MQTT 3.1.1, {} bytes, {} publishers, subscribers or pairs; \
+             window {}, rate {}/s; {} s, {} run(s)",
             self.payload, self.clients, self.window, self.rate, self.seconds, self.runs
         )
     }

@@ -16,7 +16,7 @@ pub(crate) struct Report<'a, S> {
 }
 
 impl<S: Copy + PartialEq + Display> Report<'_, S> {
-    /// Prints a row for each cell and server.
+    /// Prints a row for each traffic case and server.
     pub(crate) fn print(&self, traffic: &Traffic) {
         for cell in traffic.cells() {
             println!("{cell}");
@@ -29,7 +29,7 @@ impl<S: Copy + PartialEq + Display> Report<'_, S> {
     fn row(&self, cell: Cell, server: S) {
         let of_this: Vec<_> = self.of(cell, server).collect();
         if of_this.is_empty() {
-            println!("  {server:<14} nothing was measured");
+            println!("  {server:<14} not measured");
             return;
         }
         let median = |figure: fn(&Measured<S>) -> f64| Median::of(of_this.iter().map(|run| figure(run)));

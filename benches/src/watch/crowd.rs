@@ -115,7 +115,7 @@ impl Crowd {
             if tokio::time::Instant::now() > end {
                 let tally = self.tally().await?;
                 bail!(
-                    "{bad} brokers are not {what} after {limit:?}; streams were lost for: {:#?}",
+                    "{bad} brokers are not {what} after {limit:?}; stream errors: {:#?}",
                     tally.lost
                 );
             }
@@ -124,7 +124,7 @@ impl Crowd {
     }
 
     fn slow_mut(&mut self) -> Result<&mut Watchers> {
-        self.processes.last_mut().filter(|_| self.slow).context("there are slow ones")
+        self.processes.last_mut().filter(|_| self.slow).context("there are no slow brokers")
     }
 
     /// Waits until every slow broker has acknowledged the event at `revision`.
@@ -136,7 +136,7 @@ impl Crowd {
             let tally = slow.tally().await?;
             acknowledged += tally.acknowledged.get(&revision).map_or(0, |event| event.brokers);
             if tokio::time::Instant::now() > end {
-                bail!("{acknowledged} slow brokers have {revision} after {limit:?}: {:#?}", tally.lost);
+                bail!("only {acknowledged} slow brokers acknowledged {revision} in {limit:?}: {:#?}", tally.lost);
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
@@ -149,7 +149,7 @@ impl Crowd {
         let end = tokio::time::Instant::now() + limit;
         while slow.standings().await?.iter().any(|stand| stand.asked_ns < asked || stand.granted_ns == 0) {
             if tokio::time::Instant::now() > end {
-                bail!("slow brokers are not served again after {limit:?}");
+                bail!("slow brokers did not reconnect within {limit:?}");
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -125,7 +125,7 @@ impl Called {
 pub(crate) async fn reach(scene: &mut Scene, crowd: &mut Crowd, called: Called) -> Result<Reach> {
     let brokers = crowd.quick_brokers() as u64;
     let mut tally = crowd.quick_tally().await?;
-    let last = called.revisions.iter().copied().max().context("there are events")?;
+    let last = called.revisions.iter().copied().max().context("no event was committed")?;
     let end = tokio::time::Instant::now() + REACHES_WITHIN;
     while tally.acknowledged.get(&last).is_none_or(|acknowledged| acknowledged.brokers < brokers)
         && tokio::time::Instant::now() < end
@@ -136,7 +136,7 @@ pub(crate) async fn reach(scene: &mut Scene, crowd: &mut Crowd, called: Called) 
     let committed = scene.cluster.leading().await?.applied_at(called.revisions.clone()).await?;
     let (mut times, mut missed) = (Vec::new(), 0);
     for (revision, committed) in called.revisions.iter().zip(committed) {
-        let committed = committed.context("the leader remembers what it has just applied")?;
+        let committed = committed.context("the leader has no apply time for a revision")?;
         let acknowledged = tally.acknowledged.get(revision).copied().unwrap_or_default();
         missed += brokers - acknowledged.brokers.min(brokers);
         times.push(acknowledged.last_ns.saturating_sub(committed));

@@ -18,7 +18,7 @@ use crate::machine::Machine;
 /// Options of `revoq-bench watch`.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(crate) struct Arguments {
-    /// Brokers that watch.
+    /// Simulated brokers that watch the control plane.
     #[arg(long, default_value_t = 1_000)]
     watchers: usize,
     /// How many of the brokers are slow: they stop reading for a while.
@@ -37,13 +37,13 @@ pub(crate) struct Arguments {
     #[arg(long, default_value_t = 8)]
     slow_s: u64,
     /// Events to commit while the slow brokers stall long enough to be disconnected; use more than
-    /// `changes-kept`. 0 skips this phase.
+    /// --changes-kept. 0 skips this phase.
     #[arg(long, default_value_t = 6_000)]
     burst: usize,
-    /// See `limits.changes_kept` of a replica.
+    /// The replicas' `limits.changes_kept`: how many changes are retained on disk for watchers.
     #[arg(long, default_value_t = 4_000)]
     changes_kept: u64,
-    /// See `limits.changes_in_memory` of a replica.
+    /// The replicas' `limits.changes_in_memory`: how many changes are retained in memory for watchers.
     #[arg(long, default_value_t = 2_000)]
     changes_in_memory: usize,
     /// Idle time before memory usage and CPU time are read, in milliseconds.
@@ -65,8 +65,8 @@ struct Line<'a> {
 
 /// Runs the benchmark `--runs` times, then prints a table and a line of JSON.
 pub(crate) async fn run(arguments: &Arguments) -> Result<()> {
-    anyhow::ensure!(arguments.runs > 0, "--runs: 0 is none");
-    anyhow::ensure!(arguments.slow < arguments.watchers, "--slow: some must be left that are not");
+    anyhow::ensure!(arguments.runs > 0, "--runs must be at least 1");
+    anyhow::ensure!(arguments.slow < arguments.watchers, "--slow must be less than --watchers");
     let machine = Machine::read();
     println!("{machine}");
     println!(

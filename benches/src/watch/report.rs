@@ -8,26 +8,26 @@ pub(crate) fn print(runs: &[Run]) {
     println!("medians of the runs [lowest – highest]");
     row("all brokers joined, s", runs, |run| run.join_s);
     gathering("all connect at once", runs, |run| Some(&run.connect));
-    row("memory of a watcher on a replica, KiB: connected", runs, |run| run.memory.connected_kib);
+    row("replica memory per watcher, KiB: connected", runs, |run| run.memory.connected_kib);
     row("… after the events", runs, |run| run.memory.steady_kib);
     if runs[0].beside_slow.is_some() {
-        row("… while some read nothing", runs, |run| run.memory.beside_slow_kib);
+        row("… while the slow brokers are stalled", runs, |run| run.memory.beside_slow_kib);
     }
     row("… at the end", runs, |run| run.memory.end_kib);
-    row("CPU of an event without watchers, µs", runs, |run| run.cpu.event_alone_us);
-    row("CPU of all watchers without events, µs/s", runs, |run| run.cpu.watchers_us);
-    row("CPU of an event with its fence, µs", runs, |run| run.cpu.event_us);
-    row("CPU of an event for one watcher, µs", runs, |run| run.cpu.event_watcher_us);
+    row("CPU per event without watchers, µs", runs, |run| run.cpu.event_alone_us);
+    row("CPU for all watchers without events, µs/s", runs, |run| run.cpu.watchers_us);
+    row("CPU per event with its fence, µs", runs, |run| run.cpu.event_us);
+    row("CPU per event and watcher, µs", runs, |run| run.cpu.event_watcher_us);
     row("cores in use, replicas", runs, |run| run.cpu.replicas_cores);
     row("cores in use, brokers", runs, |run| run.cpu.brokers_cores);
     reach("steady", runs, |run| Some(&run.steady));
-    reach("beside slow ones", runs, |run| run.beside_slow.as_ref());
+    reach("with slow brokers", runs, |run| run.beside_slow.as_ref());
     if runs[0].beside_slow.is_some() {
-        row("slow ones: caught up after, s", runs, |run| run.slow_caught_up_s);
+        row("slow brokers: catch-up time, s", runs, |run| run.slow_caught_up_s);
     }
-    gathering("cut off, and back", runs, |run| run.returned.as_ref());
+    gathering("stalled brokers reconnect", runs, |run| run.returned.as_ref());
     gathering("all connections lost at once", runs, |run| Some(&run.reconnect));
-    gathering("the leader killed", runs, |run| Some(&run.failover));
+    gathering("leader killed", runs, |run| Some(&run.failover));
 }
 
 fn reach(name: &str, runs: &[Run], of: impl Fn(&Run) -> Option<&Reach>) {
@@ -48,7 +48,7 @@ fn reach(name: &str, runs: &[Run], of: impl Fn(&Run) -> Option<&Reach>) {
     }
     let total = |figure: fn(&Reach) -> u64| all.iter().map(|reach| figure(reach)).sum::<u64>();
     println!(
-        "{name}: missed {}, repeated {}, snapshots {}, leases lost {}, calls failed {}",
+        "{name}: missed {}, repeated {}, snapshots {}, leases expired {}, calls failed {}",
         total(|reach| reach.missed),
         total(|reach| reach.repeated),
         total(|reach| reach.snapshots),
@@ -62,10 +62,10 @@ fn gathering(name: &str, runs: &[Run], of: impl Fn(&Run) -> Option<&Gathering>) 
     if all.is_empty() {
         return;
     }
-    row(&format!("{name}: all served after, s"), &all, |gathering| gathering.seconds);
+    row(&format!("{name}: time until all have a lease, s"), &all, |gathering| gathering.seconds);
     for gathering in all {
         println!(
-            "{name}: by revision {}, by snapshot {}, on the replicas {:?}, streams tried {}, leases lost {}",
+            "{name}: by revision {}, by snapshot {}, per replica {:?}, stream attempts {}, leases expired {}",
             gathering.by_revision,
             gathering.by_snapshot,
             gathering.spread,

@@ -17,7 +17,7 @@ use crate::watchers::Standing;
 
 /// Certificates whose state is changed. There are more of them than calls in flight.
 const CERTIFICATES: usize = 200;
-/// To measure the cost of a commit alone, `--events` divided by this are committed before any broker joins.
+/// Divides `--events` to give the number of commits that measure the cost of an event without watchers.
 const ALONE_PART: usize = 4;
 /// Long enough for a replica's keep-alive pings to time out, so that it closes the connection.
 const STOPPED: Duration = Duration::from_secs(13);
@@ -183,14 +183,14 @@ async fn slowly(
     arguments: &Arguments,
 ) -> Result<(Reach, Vec<Usage>, f64)> {
     crowd.tally().await?;
-    crowd.slow().context("there are slow ones")?.pause()?;
+    crowd.slow().context("there are no slow brokers")?.pause()?;
     let events = usize::try_from(arguments.slow_s * u64::from(arguments.rate))?;
     let called = steady(scene, events, arguments.rate, false).await;
     let usage = scene.cluster.usage();
-    crowd.slow().context("there are slow ones")?.go_on()?;
+    crowd.slow().context("there are no slow brokers")?.go_on()?;
     let begun = Instant::now();
     let called = called?;
-    let last = called.revisions.iter().copied().max().context("there are events")?;
+    let last = called.revisions.iter().copied().max().context("no event was committed")?;
     crowd.slow_until(last, GATHERED_WITHIN).await?;
     let caught_up = begun.elapsed().as_secs_f64();
     Ok((reach(scene, crowd, called).await?, usage?, caught_up))
@@ -200,11 +200,11 @@ async fn slowly(
 async fn stopped(scene: &mut Scene, crowd: &mut Crowd, arguments: &Arguments) -> Result<Gathering> {
     crowd.tally().await?;
     let begun = Instant::now();
-    crowd.slow().context("there are slow ones")?.pause()?;
+    crowd.slow().context("there are no slow brokers")?.pause()?;
     let bursting = burst(scene, arguments.burst).await;
     tokio::time::sleep(STOPPED.saturating_sub(begun.elapsed())).await;
     let asked = now_ns();
-    crowd.slow().context("there are slow ones")?.go_on()?;
+    crowd.slow().context("there are no slow brokers")?.go_on()?;
     bursting?;
     crowd.slow_again(asked, GATHERED_WITHIN).await?;
     gathering_of(crowd, asked, scene.cluster.addresses.len()).await
@@ -214,7 +214,7 @@ async fn stopped(scene: &mut Scene, crowd: &mut Crowd, arguments: &Arguments) ->
 /// brokers of that replica had to reconnect.
 async fn gathering(crowd: &mut Crowd, asked: u64, gone: Option<usize>) -> Result<Gathering> {
     crowd
-        .until("served again", GATHERED_WITHIN, |standing| {
+        .until("connected", GATHERED_WITHIN, |standing| {
             let anew = standing.asked_ns >= asked || gone.is_some_and(|gone| standing.replica != gone);
             anew && standing.granted_ns > 0
         })
@@ -225,7 +225,7 @@ async fn gathering(crowd: &mut Crowd, asked: u64, gone: Option<usize>) -> Result
 async fn gathering_of(crowd: &mut Crowd, asked: u64, replicas: usize) -> Result<Gathering> {
     let standings = crowd.standings().await?;
     let came: Vec<_> = standings.into_iter().filter(|standing| standing.asked_ns >= asked).collect();
-    let last = came.iter().map(|standing| standing.granted_ns).max().context("some broker came")?;
+    let last = came.iter().map(|standing| standing.granted_ns).max().context("no broker connected")?;
     let by_snapshot = came.iter().filter(|standing| standing.snapshot).count();
     let tally = crowd.tally().await?;
     Ok(Gathering {

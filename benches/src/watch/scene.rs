@@ -30,7 +30,7 @@ impl Scene {
                 ..Default::default()
             };
             let issued = client.issue(request).await?.into_inner();
-            let certificate = issued.certificate.context("a certificate is answered")?;
+            let certificate = issued.certificate.context("the response has no certificate")?;
             fingerprints.push(certificate.fingerprint.to_vec());
         }
         Ok(Scene { cluster, certificates: fingerprints, changes: 0 })
@@ -41,7 +41,7 @@ impl Scene {
         self.changes
     }
 
-    /// The next change: each certificate in turn is suspended, then each reactivated, and so on.
+    /// Returns the next change: each certificate in turn is suspended, then each reactivated, and so on.
     pub(crate) fn next_change(&mut self) -> v1::TransitionRequest {
         let (round, n) = (self.changes / self.certificates.len(), self.changes % self.certificates.len());
         self.changes += 1;

@@ -136,7 +136,7 @@ impl Broker {
         let mut client =
             v1::node_client::NodeClient::new(replica).max_decoding_message_size(GRPC_MESSAGE_MAX);
         let opening = tokio::time::timeout(OPEN_TIMEOUT, client.watch(ReceiverStream::new(outbound)));
-        let late = |_| Status::deadline_exceeded("no answer to Watch");
+        let late = |_| Status::deadline_exceeded("the Watch call timed out");
         let mut inbound = opening.await.map_err(late)??.into_inner();
         stream.heard = Instant::now();
         let mut renew_at = tokio::time::Instant::now();
@@ -163,7 +163,7 @@ impl Broker {
                 let mut seen = Vec::with_capacity(events.events.len());
                 for event in events.events {
                     let event = v1::Event::decode(event)
-                        .map_err(|error| Status::data_loss(format!("an event: {error}")))?;
+                        .map_err(|error| Status::data_loss(format!("cannot decode an event: {error}")))?;
                     seen.push((event.revision, event.revision > self.revision));
                     self.revision = self.revision.max(event.revision);
                 }
@@ -221,7 +221,7 @@ impl Broker {
 impl Stream {
     async fn send(&self, message: Outbound) -> Result<(), Status> {
         let message = BrokerMessage { message: Some(message) };
-        self.out.send(message).await.map_err(|_| Status::unavailable("the replica takes no messages"))
+        self.out.send(message).await.map_err(|_| Status::unavailable("the stream to the replica is closed"))
     }
 
     async fn renew(&mut self, revision: u64) -> Result<(), Status> {
@@ -246,10 +246,10 @@ impl Stream {
 
     fn check_life(&self, lease: Duration) -> Result<(), Status> {
         if self.heard.elapsed() > lease {
-            return Err(Status::unavailable("the replica is silent"));
+            return Err(Status::unavailable("no message from the replica for a lease duration"));
         }
         if self.renewals.front().is_some_and(|(_, sent)| sent.elapsed() > lease) {
-            return Err(Status::unavailable("the replica grants no lease"));
+            return Err(Status::unavailable("the replica did not grant the lease renewal in time"));
         }
         Ok(())
     }

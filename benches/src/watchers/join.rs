@@ -58,7 +58,7 @@ impl Door {
             let request = request.clone();
             async move { v1::node_client::NodeClient::new(channel).join(request).await }
         });
-        let joined = joined.await.with_context(|| format!("{} joins", request.name))?.into_inner();
+        let joined = joined.await.with_context(|| format!("joining {}", request.name))?.into_inner();
         let identity = Identity {
             certificates_pem: pem::encode_certificates(&joined.certificates),
             key_pem: key.serialize_pem(),

@@ -103,7 +103,7 @@ pub(crate) struct Acknowledged {
 /// The status of one broker.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Standing {
-    /// The replica that serves its stream, as an index into [`Job::replicas`].
+    /// The replica that serves its stream, as an index into [`WatchersJob::replicas`].
     pub(crate) replica: usize,
     /// When the current stream was requested, by [`crate::clock::now_ns`], or 0 without a stream.
     pub(crate) asked_ns: u64,
@@ -121,7 +121,7 @@ pub(crate) struct Watchers {
 }
 
 impl Watchers {
-    /// Starts a process whose brokers join the cluster. Use [`Watchers::joined`] to wait for them.
+    /// Starts a process whose brokers join the cluster. Use [`WatchersProcess::joined`] to wait for them.
     pub(crate) async fn start(job: &Job) -> Result<Watchers> {
         let mut process = Process::start("watchers")?;
         process.say(job).await?;
@@ -132,7 +132,7 @@ impl Watchers {
     pub(crate) async fn joined(&mut self) -> Result<()> {
         match self.process.hear().await? {
             Some(Answer::Joined) => Ok(()),
-            other => bail!("the brokers do not join: {other:?}"),
+            other => bail!("the brokers failed to join: {other:?}"),
         }
     }
 
@@ -147,25 +147,25 @@ impl Watchers {
     async fn tell(&mut self, order: &Order) -> Result<()> {
         match self.process.ask(order).await? {
             Answer::Done => Ok(()),
-            other => bail!("the brokers do not obey: {other:?}"),
+            other => bail!("the request to the brokers failed: {other:?}"),
         }
     }
 
     pub(crate) async fn tally(&mut self) -> Result<Tally> {
         match self.process.ask(&Order::Tally).await? {
             Answer::Tally(tally) => Ok(tally),
-            other => bail!("a tally was expected: {other:?}"),
+            other => bail!("expected counters, got {other:?}"),
         }
     }
 
     pub(crate) async fn standings(&mut self) -> Result<Vec<Standing>> {
         match self.process.ask(&Order::Standings).await? {
             Answer::Standings(standings) => Ok(standings),
-            other => bail!("standings were expected: {other:?}"),
+            other => bail!("expected statuses, got {other:?}"),
         }
     }
 
-    /// Suspends the process, so that its brokers read nothing until [`Watchers::go_on`].
+    /// Suspends the process, so that its brokers read nothing until [`WatchersProcess::resume`].
     pub(crate) fn pause(&self) -> Result<()> {
         self.process.pause()
     }

@@ -20,7 +20,7 @@ impl Counts {
     }
 }
 
-/// One broker's [`Standing`] in atomics, which the broker updates.
+/// One broker's [`WatcherStatus`] in atomics, which the broker updates.
 #[derive(Debug, Default)]
 pub(super) struct Stand {
     pub(super) replica: AtomicUsize,

@@ -15,7 +15,7 @@ use crate::process::{Orders, answer};
 /// Joins the brokers, then handles requests until standard input closes.
 pub(crate) async fn worker() -> Result<()> {
     let mut orders = Orders::new();
-    let job: Job = orders.next().await?.context("a job")?;
+    let job: Job = orders.next().await?.context("no job on standard input")?;
     let members = match join_all(&job).await {
         Ok(members) => members,
         Err(error) => return answer(&Answer::Failed(format!("{error:#}"))).await,
@@ -26,7 +26,7 @@ pub(crate) async fn worker() -> Result<()> {
     while let Some(order) = orders.next().await? {
         let done = match order {
             Order::Watch => {
-                crew.watch(&job, members.take().context("they watch already")?);
+                crew.watch(&job, members.take().context("the brokers are already watching")?);
                 Answer::Done
             }
             Order::Drop => {
@@ -39,7 +39,7 @@ pub(crate) async fn worker() -> Result<()> {
         if let Some(Err(error)) =
             crew.brokers.try_join_next().map(|ended| ended.map_err(Into::into).flatten())
         {
-            answer(&Answer::Failed(format!("a broker ended: {error:#}"))).await?;
+            answer(&Answer::Failed(format!("a broker failed: {error:#}"))).await?;
         } else {
             answer(&done).await?;
         }

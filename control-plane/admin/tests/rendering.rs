@@ -1,5 +1,5 @@
-//! What comes out, in every format, against `tests/rendering.txt`. `REVOQ_UPDATE=1` rewrites that file: review the
-//! difference, scripts depend on it.
+//! Compares the output in every format with `tests/rendering.txt`. `REVOQ_UPDATE=1` rewrites that file.
+//! Review the diff, because scripts depend on this output.
 use std::path::Path;
 
 use revoq_admin::screen::{Format, Screen};
@@ -11,7 +11,7 @@ use revoq_proto::v1;
 
 const TIME: u64 = 1_772_366_400_250;
 
-/// Titled texts, one after the other.
+/// The rendered output, with a heading for each section.
 #[derive(Default)]
 struct Album(String);
 
@@ -59,7 +59,7 @@ fn certificate(state: v1::State, reason: v1::RevocationReason) -> Certificate {
     })
 }
 
-/// Active itself, under a suspended device.
+/// Returns an active certificate whose device is suspended.
 fn denied_by_device() -> Certificate {
     Certificate::from(v1::Certificate {
         id: "ffeeddccbbaa99887766554433221100".to_owned(),
@@ -391,7 +391,7 @@ fn events(album: &mut Album) {
 }
 
 #[test]
-fn everything_looks_as_it_did() {
+fn output_matches_the_golden_file() {
     let mut album = Album::default();
     certificates(&mut album);
     transitions(&mut album);
@@ -404,7 +404,7 @@ fn everything_looks_as_it_did() {
     if std::env::var_os("REVOQ_UPDATE").is_some() {
         std::fs::write(&path, &album.0).expect("written");
     }
-    let expected = std::fs::read_to_string(&path).expect("REVOQ_UPDATE=1 makes it");
+    let expected = std::fs::read_to_string(&path).expect("the file exists; REVOQ_UPDATE=1 creates it");
     for (number, (found, expected)) in album.0.lines().zip(expected.lines()).enumerate() {
         assert_eq!(found, expected, "rendering.txt line {}", number + 1);
     }

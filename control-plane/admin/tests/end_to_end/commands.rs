@@ -1,4 +1,4 @@
-//! Commands that go well.
+//! Commands that succeed.
 use std::os::unix::fs::PermissionsExt as _;
 
 use revoq_credentials::audit::{GENESIS, hash};
@@ -22,7 +22,7 @@ fn fence(states: &[v1::FenceState], complete: bool) -> v1::FenceUpdate {
 }
 
 #[tokio::test]
-async fn suspend_and_wait() {
+async fn suspend_with_wait_reports_the_fence() {
     use v1::FenceState::{Confirmed, Fenced, Waiting};
     let fence = vec![
         Ok(fence(&[Waiting, Waiting], false)),
@@ -48,7 +48,7 @@ async fn suspend_and_wait() {
 }
 
 #[tokio::test]
-async fn each_kind_of_thing_has_each_transition() {
+async fn every_resource_type_supports_every_transition() {
     let lab = Lab::start([Script::default()]).await;
     let verbs = ["suspend", "reactivate", "revoke --yes --reason superseded", "delete --yes"];
     let things = [
@@ -70,7 +70,7 @@ async fn each_kind_of_thing_has_each_transition() {
 }
 
 #[tokio::test]
-async fn a_dry_run_says_so_and_asks_for_one() {
+async fn dry_run_is_requested_and_labelled_in_the_output() {
     let lab = Lab::start([Script::default()]).await;
     let out = lab.ok("tenant revoke acme --dry-run").await;
     assert!(
@@ -91,14 +91,14 @@ fn issued() -> v1::IssueCertificateResponse {
 }
 
 #[tokio::test]
-async fn issued_certificates_go_to_files() {
+async fn issued_certificates_are_written_to_files() {
     let lab = Lab::start([Script { issued: Ok(issued()), ..Script::default() }]).await;
     lab.ok("certificate issue pump --ttl 30d --san DNS:pump.local --out {}/pump").await;
     let read = |name: &str| std::fs::read_to_string(lab.path(name)).expect(name);
     assert_eq!(read("pump/cert.pem"), pem::encode(pem::CERTIFICATE, &[0x30, 1]));
     assert_eq!(read("pump/chain.pem"), pem::encode_certificates(&[[0x30, 1], [0x30, 2]]));
     assert_eq!(read("pump/key.pem"), pem::encode(pem::PRIVATE_KEY, &[0x30, 3]));
-    let mode = std::fs::metadata(lab.path("pump/key.pem")).expect("it is there").permissions().mode();
+    let mode = std::fs::metadata(lab.path("pump/key.pem")).expect("present").permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
     let again = lab.ctl("certificate issue pump --out {}/pump").await;
@@ -111,7 +111,7 @@ async fn issued_certificates_go_to_files() {
 }
 
 #[tokio::test]
-async fn issued_certificates_go_to_the_screen() {
+async fn issued_certificates_are_printed_without_out() {
     let lab = Lab::start([Script { issued: Ok(issued()), ..Script::default() }]).await;
     let done = lab.ctl("certificate issue pump").await;
     let labels: Vec<String> =
@@ -123,7 +123,7 @@ async fn issued_certificates_go_to_the_screen() {
 }
 
 #[tokio::test]
-async fn what_came_out_otherwise_is_said() {
+async fn issue_reports_a_created_authority_and_a_shortened_lifetime() {
     let response = v1::IssueCertificateResponse {
         ends_with_authority: true,
         created_authority: "devices".to_owned(),
@@ -139,7 +139,7 @@ async fn what_came_out_otherwise_is_said() {
 }
 
 #[tokio::test]
-async fn an_authority_that_is_trusted_says_what_that_does() {
+async fn authority_trust_explains_its_effects_and_validates_arguments() {
     let authority = v1::Authority { name: "partner".to_owned(), ..Default::default() };
     let trusted = v1::CreateAuthorityResponse {
         warnings: Vec::new(),
@@ -169,9 +169,10 @@ async fn an_authority_that_is_trusted_says_what_that_does() {
     assert!(done.code == 2 && done.notes.contains("it holds 2 certificates"), "{done:?}");
 }
 
-/// What tells certificates of one name and number apart goes along, and the answer's number comes back.
+/// The request carries the issuer's certificate and both readings of an ambiguous serial number. The output
+/// shows the serial number from the response.
 #[tokio::test]
-async fn serial_numbers_with_all_that_is_known_of_them() {
+async fn serial_number_selector_sends_the_issuer_and_both_readings() {
     let transition = Ok(v1::TransitionResponse {
         revision: 18,
         credentials: 1,
@@ -202,7 +203,7 @@ async fn serial_numbers_with_all_that_is_known_of_them() {
 }
 
 #[tokio::test]
-async fn long_lists_come_whole() {
+async fn long_lists_are_fetched_across_pages() {
     let lab = Lab::start([Script { certificates: 2_500, ..Script::default() }]).await;
     assert_eq!(lab.ok("certificate list").await.lines().count(), 2_501);
     assert_eq!(lab.ok("certificate list --limit 1200").await.lines().count(), 1_201);
@@ -237,7 +238,7 @@ fn log(count: u64) -> Vec<v1::AuditEntry> {
 }
 
 #[tokio::test]
-async fn the_audit_log_live_and_exported() {
+async fn audit_log_verifies_online_and_from_an_export() {
     let lab = Lab::start([Script { audit: log(10), ..Script::default() }]).await;
     let out = lab.ok("audit verify").await;
     assert!(out.starts_with("10 entries verified, 1 to 10\n"), "{out}");
@@ -251,7 +252,7 @@ async fn the_audit_log_live_and_exported() {
 }
 
 #[tokio::test]
-async fn events_go_on_at_another_replica() {
+async fn watch_resumes_on_another_replica() {
     let event = |revision| v1::Event { revision, action: "suspend".to_owned(), ..Default::default() };
     let dies = vec![Ok(event(18)), Ok(event(19)), Err(tonic::Status::unavailable("shutting down"))];
     let lives = vec![Ok(event(18)), Ok(event(19)), Ok(event(20))];
@@ -266,7 +267,7 @@ async fn events_go_on_at_another_replica() {
 }
 
 #[tokio::test]
-async fn settings_one_and_all() {
+async fn settings_can_be_listed_read_set_and_reset() {
     let lab = Lab::start([Script::default()]).await;
     assert_eq!(lab.ok("setting get").await.lines().count(), 3);
     assert!(lab.ok("setting get lease -o yaml").await.contains("value: 5s"));
@@ -275,7 +276,7 @@ async fn settings_one_and_all() {
 }
 
 #[tokio::test]
-async fn contexts_from_a_bundle() {
+async fn contexts_are_added_from_a_bundle_selected_and_removed() {
     let lab = Lab::start([Script::default()]).await;
     let run = async |line: &str| {
         let done = lab.run(line).await;
@@ -291,13 +292,13 @@ async fn contexts_from_a_bundle() {
     assert!(shown.contains("name:           south") && !shown.contains("PRIVATE"), "{shown}");
     run("--context north setting get lease").await;
     run("context remove south").await;
-    assert_eq!(lab.run("setting get lease").await.code, 1, "no context is current any more");
-    assert_eq!(lab.run("context add north {}/administrator.toml").await.code, 1, "it exists");
+    assert_eq!(lab.run("setting get lease").await.code, 1, "there is no current context");
+    assert_eq!(lab.run("context add north {}/administrator.toml").await.code, 1, "the context already exists");
 }
 
-/// The library for TLS skips a block that does not begin its line, or one behind a byte-order mark.
+/// The TLS library skips a PEM block that is indented or follows a byte order mark.
 #[tokio::test]
-async fn contexts_from_parts_in_any_form() {
+async fn context_add_accepts_irregular_pem_files() {
     let lab = Lab::start([Script::default()]).await;
     let text = std::fs::read_to_string(lab.path("administrator.toml")).expect("readable");
     let bundle = revoq_proto::context::Bundle::parse(&text).expect("a bundle");
@@ -320,7 +321,7 @@ async fn contexts_from_parts_in_any_form() {
 }
 
 #[tokio::test]
-async fn completions_for_each_shell() {
+async fn completions_are_generated_for_each_shell() {
     let lab = Lab::start([]).await;
     for shell in ["bash", "zsh", "fish"] {
         let done = lab.run(&format!("completion {shell}")).await;

@@ -1,4 +1,4 @@
-//! What goes wrong: the exit code, and what people read.
+//! Exit codes and error messages of commands that fail.
 use revoq_proto::v1;
 use tonic::{Code, Status};
 
@@ -7,7 +7,7 @@ use super::{Lab, Script};
 const SUSPEND: &str = "certificate suspend --device pump";
 
 #[tokio::test]
-async fn each_refusal_has_its_exit_code_and_next_step() {
+async fn each_status_code_has_an_exit_code_and_a_remedy() {
     let table = [
         (Code::InvalidArgument, 2, "revoqctl: the text", ""),
         (Code::NotFound, 3, "not found: the text", "list command"),
@@ -31,7 +31,7 @@ async fn each_refusal_has_its_exit_code_and_next_step() {
 }
 
 #[tokio::test]
-async fn a_replica_without_quorum_is_passed_over() {
+async fn replica_without_quorum_is_skipped() {
     let lab = Lab::start([Script::refusing(Status::unavailable("no quorum")), Script::default()]).await;
     lab.ok(SUSPEND).await;
     assert_eq!((lab.servers[0].seen().len(), lab.servers[1].seen().len()), (1, 1));
@@ -41,7 +41,7 @@ async fn a_replica_without_quorum_is_passed_over() {
 }
 
 #[tokio::test]
-async fn nobody_is_there() {
+async fn unreachable_endpoint_is_reported() {
     let lab = Lab::start([Script::default()]).await;
     let done = lab.ctl(&format!("--timeout 100ms --endpoint 127.0.0.1:1 {SUSPEND}")).await;
     assert_eq!(done.code, 6, "{done:?}");
@@ -49,7 +49,7 @@ async fn nobody_is_there() {
 }
 
 #[tokio::test]
-async fn an_unconfirmed_fence_shows_who_it_is() {
+async fn unconfirmed_fence_names_the_node() {
     let node = |n: u64, state: v1::FenceState| v1::FenceNode {
         node: n,
         name: format!("broker-{n}"),
@@ -69,7 +69,7 @@ async fn an_unconfirmed_fence_shows_who_it_is() {
 }
 
 #[tokio::test]
-async fn a_fence_that_breaks_off_goes_on_elsewhere() {
+async fn interrupted_fence_resumes_on_another_replica() {
     let waiting = v1::FenceUpdate { revision: 18, nodes: Vec::new(), complete: false };
     let node = v1::FenceNode { name: "broker-1".to_owned(), state: 2, ..Default::default() };
     let done = v1::FenceUpdate { revision: 18, nodes: vec![node], complete: true };
@@ -79,9 +79,9 @@ async fn a_fence_that_breaks_off_goes_on_elsewhere() {
     assert!(out.contains("broker-1  confirmed"), "{out}");
 }
 
-/// An exit code that says that nothing was changed would be wrong.
+/// The change is committed, so the exit code must not indicate that nothing was changed.
 #[tokio::test]
-async fn the_change_is_shown_even_if_the_waiting_fails() {
+async fn change_is_shown_even_if_waiting_for_the_fence_fails() {
     for (status, text) in [
         (Status::permission_denied("not for auditors"), "permission denied: not for auditors"),
         (Status::unavailable("nobody leads"), "control plane unavailable: nobody leads"),
@@ -96,12 +96,12 @@ async fn the_change_is_shown_even_if_the_waiting_fails() {
             assert!(done.notes.contains("revoqctl cluster fence 18"), "{done:?}");
         }
         let done = lab.ctl("--timeout 300ms cluster fence 18").await;
-        assert!([5, 6].contains(&done.code), "nothing was changed here: {done:?}");
+        assert!([5, 6].contains(&done.code), "this command changes nothing: {done:?}");
     }
 }
 
 #[tokio::test]
-async fn usage_is_refused_before_anything_is_asked() {
+async fn usage_errors_are_reported_before_any_request() {
     let lab = Lab::start([Script::default()]).await;
     for (line, expected) in [
         ("certificate suspend", "nothing is selected"),
@@ -126,20 +126,20 @@ async fn usage_is_refused_before_anything_is_asked() {
 }
 
 #[tokio::test]
-async fn what_is_refused_leaves_nothing_behind() {
+async fn rejected_issue_leaves_no_directories_behind() {
     let refused = Status::invalid_argument("ttl `7300d` is not valid: ask for at most 3649d");
     let lab = Lab::start([Script { issued: Err(refused), ..Script::default() }]).await;
-    std::fs::create_dir(lab.path("there")).expect("made");
+    std::fs::create_dir(lab.path("there")).expect("created");
     for folder in ["new", "new/er", "there", "there/new"] {
         let done = lab.ctl(&format!("certificate issue pump --ttl 7300d --out {{}}/{folder}")).await;
         assert!(done.code == 2 && done.notes.contains("--ttl `7300d` is not valid"), "{done:?}");
-        assert!(!lab.path("new").exists() && !lab.path("there/new").exists(), "{folder} is left");
+        assert!(!lab.path("new").exists() && !lab.path("there/new").exists(), "{folder} was left behind");
     }
-    assert!(lab.path("there").exists(), "it was there before");
+    assert!(lab.path("there").exists(), "an existing directory is kept");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn people_are_asked_before_a_serial_number_is_revoked() {
+async fn revoking_by_serial_number_prompts_for_confirmation() {
     let lab = Lab::start([Script::default()]).await;
     for (answer, asked, code) in [("no\n", 1, 4), ("yes\n", 3, 0)] {
         let line = "certificate revoke --issuer CN=Factory --serial 0x01";
@@ -153,7 +153,7 @@ async fn people_are_asked_before_a_serial_number_is_revoked() {
 }
 
 #[tokio::test]
-async fn what_is_not_there() {
+async fn missing_resources_are_reported() {
     let lab = Lab::start([Script::default()]).await;
     for (line, expected) in [
         ("certificate show 00112233445566778899aabbccddeeff", "not found: there is no certificate"),
@@ -168,14 +168,14 @@ async fn what_is_not_there() {
 }
 
 #[tokio::test]
-async fn explanations_are_no_failures() {
+async fn explain_succeeds_for_a_rejected_certificate() {
     let lab = Lab::start([Script::default()]).await;
     let out = lab.ok("certificate explain 00112233445566778899aabbccddeeff").await;
     assert!(out.contains("REFUSED  certificate 00  revoked") && out.contains("would be refused"), "{out}");
 }
 
 #[tokio::test]
-async fn a_log_with_holes_does_not_verify() {
+async fn audit_log_with_gaps_fails_verification() {
     let entry = |number| v1::AuditEntry { number, ..Default::default() };
     for audit in [vec![entry(1)], vec![entry(5)]] {
         let lab = Lab::start([Script { audit, ..Script::default() }]).await;

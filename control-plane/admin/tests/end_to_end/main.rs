@@ -1,6 +1,6 @@
-//! `revoqctl` from the command line to the wire and back, against a stand-in for the control plane: same TLS, same
-//! services, answers that the tests dictate. What a real control plane answers is tested with the cluster, apart from what is in its
-//! log of messages.
+//! End-to-end tests of `revoqctl` against a mock control plane with real TLS and scripted responses.
+//! Only the tests in `messages` use real replicas. The cluster tests cover the other responses of a real
+//! control plane.
 mod commands;
 mod failures;
 mod import;
@@ -16,13 +16,13 @@ use revoq_proto::context::Bundle;
 use server::{Pki, Script, Server};
 use tempfile::TempDir;
 
-/// An administrator with replicas that follow scripts.
+/// Mock replicas, and a temporary directory with an administrator's bundle for them.
 struct Lab {
     folder: TempDir,
     servers: Vec<Server>,
 }
 
-/// What a run of `revoqctl` came to.
+/// The exit code and output of a `revoqctl` run.
 #[derive(Debug)]
 struct Done {
     code: u8,
@@ -32,7 +32,7 @@ struct Done {
 
 impl Lab {
     async fn start(scripts: impl IntoIterator<Item = Script>) -> Lab {
-        let (pki, folder) = (Pki::new(), tempfile::tempdir().expect("a temporary folder"));
+        let (pki, folder) = (Pki::new(), tempfile::tempdir().expect("a temporary directory"));
         let mut servers = Vec::new();
         for script in scripts {
             servers.push(Server::start(&pki, script).await);
@@ -54,17 +54,17 @@ impl Lab {
         self.folder.path().join(name)
     }
 
-    /// Words are separated by spaces; `{}` stands for the folder.
+    /// Runs `revoqctl` in this process. Splits `line` at whitespace and replaces `{}` with the directory.
     async fn run(&self, line: &str) -> Done {
         let line = line.replace("{}", self.folder.path().to_str().expect("UTF-8"));
         let config = self.path("contexts.toml");
         let fixed = ["revoqctl", "--config", config.to_str().expect("UTF-8")];
-        // Failures are to be had soon.
+        // A short timeout keeps the failure tests fast.
         let timeout: &[&str] = if line.contains("--timeout") { &[] } else { &["--timeout", "2s"] };
         let words = fixed.into_iter().chain(timeout.iter().copied()).chain(line.split_whitespace());
         let cli = match Cli::try_parse_from(words) {
             Ok(cli) => cli,
-            // As `Cli::parse` in `main`.
+            // Mirrors `Cli::parse` in `main`.
             Err(error) => {
                 let code = u8::try_from(error.exit_code()).expect("clap exits with 0 or 2");
                 return Done { code, out: String::new(), notes: error.to_string() };
@@ -76,26 +76,26 @@ impl Lab {
         Done { code, out: text(out), notes: text(notes) }
     }
 
-    /// The program itself, on a terminal that `script` makes, where somebody types `answer`. Its exit code, and what it showed.
+    /// Runs the binary in a pseudoterminal and types `answer`. Returns the exit code and output.
     async fn on_a_terminal(&self, line: &str, answer: &str) -> (Option<i32>, String) {
         let (bundle, path) = (self.path("administrator.toml"), self.path("answer"));
         let command = format!("{} --context {} {line}", env!("CARGO_BIN_EXE_revoqctl"), bundle.display());
         std::fs::write(&path, answer).expect("written");
         let done = tokio::task::spawn_blocking(move || {
-            let answer = std::fs::File::open(path).expect("it is there");
+            let answer = std::fs::File::open(path).expect("present");
             let mut script = std::process::Command::new("script");
             script.args(["--quiet", "--return", "--command", &command, "/dev/null"]).stdin(answer).output()
         });
-        let done = done.await.expect("no panic").expect("util-linux is there");
+        let done = done.await.expect("no panic").expect("`script` from util-linux is installed");
         (done.status.code(), String::from_utf8_lossy(&done.stdout).into_owned())
     }
 
-    /// With the administrator's bundle.
+    /// Runs `revoqctl` with the administrator's bundle.
     async fn ctl(&self, line: &str) -> Done {
         self.run(&format!("--context {{}}/administrator.toml {line}")).await
     }
 
-    /// With the administrator's bundle, and well.
+    /// Runs `revoqctl` with the administrator's bundle, asserts success, and returns standard output.
     async fn ok(&self, line: &str) -> String {
         let done = self.ctl(line).await;
         assert_eq!(done.code, 0, "{line}: {done:?}");

@@ -1,4 +1,4 @@
-//! Kept sessions and retained messages in the log of a real control plane.
+//! Persistent sessions and retained messages in the message log of a real control plane.
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Done, Lab};
 
-/// Of a broker node that nobody knows: what it says gets into the log without it.
+/// A broker node that never joined. The tests propose its commands directly to the log.
 const PROCESS: Process = Process { node: 42, incarnation: [1; 16] };
 
 const LIMITS: Limits = Limits {
@@ -26,11 +26,11 @@ const LIMITS: Limits = Limits {
     sessions: 10_000,
 };
 
-/// A replica, and an administrator of it.
+/// A real replica, and a `revoqctl` environment with its administrator's bundle.
 struct Cluster {
     replica: Replica,
     lab: Lab,
-    /// Commands of the broker node so far.
+    /// The number of commands that the broker node has sent.
     said: u64,
     data: TempDir,
 }
@@ -46,14 +46,14 @@ fn config(data: &TempDir, number: u64, join: Option<Join>) -> Config {
 async fn serves_messages(replica: &Replica) {
     let end = Instant::now() + Duration::from_secs(30);
     while !replica.serves_messages() {
-        assert!(Instant::now() < end, "the log of messages does not begin");
+        assert!(Instant::now() < end, "the message log did not start");
         sleep(Duration::from_millis(10)).await;
     }
 }
 
 fn now() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970");
-    u64::try_from(since_epoch.as_millis()).expect("and earlier than the end of time")
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
+    u64::try_from(since_epoch.as_millis()).expect("the time fits in u64")
 }
 
 fn message(topic: &str, retain: bool, payload: &[u8]) -> Vec<u8> {
@@ -70,9 +70,9 @@ fn client<'b>(tenant: &'b str, device: &'b str, id: &'b str) -> Client<'b> {
 }
 
 impl Cluster {
-    /// Without a log of messages.
+    /// Starts a cluster without a message log.
     async fn start() -> Cluster {
-        let data = tempfile::tempdir().expect("a temporary folder");
+        let data = tempfile::tempdir().expect("a temporary directory");
         let replica = Replica::start(config(&data, 1, None)).await.expect("a new cluster");
         let lab = Lab::start([]).await;
         std::fs::copy(replica.administrator_bundle_path(), lab.path("administrator.toml")).expect("copied");
@@ -88,10 +88,10 @@ impl Cluster {
         let ttl = Duration::from_secs(60);
         let token = self.replica.create_join_token(NodeKind::Replica, Some(1), ttl).await.expect("a token");
         let join = Join { token, endpoints: vec![self.replica.address().to_string()] };
-        Replica::start(config(&self.data, 2, Some(join))).await.expect("it joins")
+        Replica::start(config(&self.data, 2, Some(join))).await.expect("the replica joins")
     }
 
-    /// The broker node says something, in one entry.
+    /// Commits these commands of the broker node in one entry.
     async fn say(&mut self, all: &[Command<'_>]) {
         let (mut greet, mut commands) = (Vec::new(), Vec::new());
         Command::Greet(PROCESS).encode(&mut greet);
@@ -102,11 +102,11 @@ impl Cluster {
         ];
         self.said += all.len() as u64;
         let entry = Entry { time: now(), limits: LIMITS, batches }.encode();
-        let group = self.replica.messages().expect("it was founded");
+        let group = self.replica.messages().expect("a message log");
         group.propose(entry).await.expect("committed");
     }
 
-    /// Connects a client whose session is kept for an hour.
+    /// Connects a client with a session expiry of one hour.
     async fn connect<'b>(&mut self, client: Client<'b>) -> Session<'b> {
         let (clean_start, expiry_s, revision) = (false, 3_600, u64::MAX);
         let fingerprints = Vec::new();
@@ -121,8 +121,8 @@ impl Cluster {
             denied_will: None,
         };
         self.say(&[Command::Claim(claim)]).await;
-        let state = self.replica.messages().expect("it was founded").reader().expect("it is read");
-        let stored = query::session(&state, &client).expect("it is read").expect("it was claimed");
+        let state = self.replica.messages().expect("a message log").reader().expect("readable");
+        let stored = query::session(&state, &client).expect("readable").expect("a session");
         Session { tenant: client.tenant, number: stored.number, claim: stored.claim }
     }
 
@@ -170,7 +170,7 @@ impl Cluster {
     }
 }
 
-/// All of these are in the text.
+/// Asserts that `text` contains every string in `all`.
 fn has(text: &str, all: &[&str]) {
     for expected in all {
         assert!(text.contains(expected), "{expected:?} is not in {text}");
@@ -178,7 +178,7 @@ fn has(text: &str, all: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kept_sessions_say_what_waits_and_why() {
+async fn session_show_explains_queued_messages() {
     let mut cluster = Cluster::start().await;
     for (line, code) in
         [("session show c", 3), ("session purge c", 4), ("retained list", 4), ("retained delete a", 4)]
@@ -218,7 +218,7 @@ async fn kept_sessions_say_what_waits_and_why() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_purge_takes_one_session_that_is_not_in_use() {
+async fn purge_removes_one_session_and_requires_it_to_be_offline() {
     let mut cluster = Cluster::start().await;
     cluster.found_messages().await;
     let (pump, valve) = (client("default", "pump", "c"), client("default", "valve", "c"));
@@ -287,7 +287,7 @@ async fn retained_messages_are_listed_and_deleted_by_filter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_replica_answers_and_obeys() {
+async fn any_replica_serves_queries_and_changes() {
     let mut cluster = Cluster::start().await;
     let other = cluster.add_replica().await;
     cluster.found_messages().await;

@@ -1,4 +1,4 @@
-//! `revoqctl policy`: files, ready-made policies, and what it says of a client.
+//! `revoqctl policy`: policy files, built-in policies, and evaluation for a client.
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -14,14 +14,14 @@ use crate::server::Script;
 
 const TEXT: &str = "allow connect\nallow publish \"pumpe süd/${device}/#\"\n";
 
-/// The stand-in for that service: policies by name, and whom each is for.
+/// A mock of the `Policies` service. It stores each policy and its attachments by name.
 #[derive(Clone, Default)]
 pub(crate) struct Policies(Arc<Mutex<BTreeMap<String, v1::ShowPolicyResponse>>>);
 
 impl Policies {
-    /// Its text, and whom it is for as `revoqctl` shows that.
+    /// Returns a policy's text and its attachments, formatted as `revoqctl` prints them.
     fn of(&self, name: &str) -> Option<(String, Vec<String>)> {
-        let shown = self.0.lock().expect("no panic while it is held").get(name)?.clone();
+        let shown = self.0.lock().expect("the lock is not poisoned").get(name)?.clone();
         let clients = shown.clients.into_iter().map(|of| revoq_admin::view::Clients::from(of).to_string());
         Some((shown.policy?.text, clients.collect()))
     }
@@ -31,7 +31,7 @@ impl Policies {
         name: &str,
         change: impl FnOnce(&mut v1::ShowPolicyResponse),
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        change(self.0.lock().expect("no panic while it is held").entry(name.to_owned()).or_default());
+        change(self.0.lock().expect("the lock is not poisoned").entry(name.to_owned()).or_default());
         Ok(Response::new(v1::ChangeResponse { revision: 18, ..Default::default() }))
     }
 }
@@ -58,7 +58,7 @@ impl policies_server::Policies for Policies {
         &self,
         _: Request<v1::ListPoliciesRequest>,
     ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
-        let known = self.0.lock().expect("no panic while it is held");
+        let known = self.0.lock().expect("the lock is not poisoned");
         let listed = |policy: &v1::ShowPolicyResponse| v1::list_policies_response::Listed {
             policy: policy.policy.clone(),
             clients: policy.clients.clone(),
@@ -74,7 +74,7 @@ impl policies_server::Policies for Policies {
         &self,
         request: Request<v1::PolicyName>,
     ) -> Result<Response<v1::ShowPolicyResponse>, Status> {
-        let known = self.0.lock().expect("no panic while it is held");
+        let known = self.0.lock().expect("the lock is not poisoned");
         let found = known.get(&request.into_inner().name).cloned();
         found.map(Response::new).ok_or_else(|| Status::not_found("there is no such policy"))
     }
@@ -91,11 +91,11 @@ impl policies_server::Policies for Policies {
     }
 
     async fn delete(&self, request: Request<v1::PolicyName>) -> Result<Response<v1::ChangeResponse>, Status> {
-        self.0.lock().expect("no panic while it is held").remove(&request.into_inner().name);
+        self.0.lock().expect("the lock is not poisoned").remove(&request.into_inner().name);
         Ok(Response::new(v1::ChangeResponse::default()))
     }
 
-    /// Says back what it was asked.
+    /// Echoes the request in the text of the deciding statement.
     async fn test(
         &self,
         request: Request<v1::TestPolicyRequest>,
@@ -118,7 +118,7 @@ impl policies_server::Policies for Policies {
 }
 
 #[tokio::test]
-async fn a_file_may_be_saved_by_any_editor() {
+async fn policy_files_accept_common_encodings_and_line_endings() {
     let lab = Lab::start([Script::default()]).await;
     let windows = TEXT.replace('\n', "\r\n");
     let utf16 = |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -139,7 +139,7 @@ async fn a_file_may_be_saved_by_any_editor() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_no_policy_is_told_with_its_line() {
+async fn invalid_policy_file_is_reported_with_its_line() {
     let lab = Lab::start([Script::default()]).await;
     for (content, code, expected) in [
         (&b"allow connect\r\nallow publish"[..], 2, "file: line 2, at its end: give a topic filter"),
@@ -158,7 +158,7 @@ async fn a_file_that_is_no_policy_is_told_with_its_line() {
 }
 
 #[tokio::test]
-async fn what_is_shown_can_be_applied_again() {
+async fn output_of_policy_show_can_be_applied() {
     let lab = Lab::start([Script::default()]).await;
     std::fs::write(lab.path("file"), TEXT).expect("written");
     lab.ok("policy apply own {}/file --device pump").await;
@@ -177,13 +177,13 @@ async fn what_is_shown_can_be_applied_again() {
         lab.ok("policy detach own --all").await,
         "policy own is not for all clients any more; revision 18\n"
     );
-    assert_eq!(lab.servers[0].policies.of("own").expect("it is there").1, ["device pump"]);
+    assert_eq!(lab.servers[0].policies.of("own").expect("present").1, ["device pump"]);
     lab.ok("policy delete own").await;
     assert_eq!(lab.servers[0].policies.of("own"), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn people_are_asked_before_the_first_policy_shuts_others_out() {
+async fn first_attachment_prompts_for_confirmation() {
     let lab = Lab::start([Script::default()]).await;
     std::fs::write(lab.path("file"), TEXT).expect("written");
     lab.ok("policy apply own {}/file").await;
@@ -191,23 +191,23 @@ async fn people_are_asked_before_the_first_policy_shuts_others_out() {
     let attach = async |answer| lab.on_a_terminal("policy attach own --device pump", answer).await;
     let (code, text) = attach("no\n").await;
     assert!(code == Some(4) && text.contains("may do nothing from then on"), "{text}");
-    assert_eq!(policies.of("own").expect("it is there").1, Vec::<String>::new());
+    assert_eq!(policies.of("own").expect("present").1, Vec::<String>::new());
     let (code, text) = attach("yes\n").await;
     assert!(code == Some(0) && text.contains("is for device pump now"), "{text}");
     let (code, text) = lab.on_a_terminal("policy apply own-topics --label site", "").await;
-    assert!(code == Some(0) && !text.contains("Type yes"), "one is in force: {text}");
+    assert!(code == Some(0) && !text.contains("Type yes"), "a policy is already attached: {text}");
 }
 
 #[tokio::test]
-async fn own_topics_lets_services_in_and_may_be_repeated() {
+async fn own_topics_also_allows_services_and_is_idempotent() {
     let lab = Lab::start([Script::default()]).await;
     let policies = &lab.servers[0].policies;
     let fence = lab.ctl("policy apply own-topics --device pump").await;
     assert!(fence.code == 0 && fence.out.contains("is for device pump now"), "{fence:?}");
-    let (services, clients) = policies.of("services").expect("it is made");
+    let (services, clients) = policies.of("services").expect("the policy exists");
     assert!(services.contains("allow publish,subscribe #\n") && clients == ["label service"], "{services}");
 
-    // Somebody has written another one meanwhile.
+    // An administrator has since replaced the `services` policy.
     std::fs::write(lab.path("file"), "allow connect").expect("written");
     lab.ok("policy apply services {}/file").await;
     let again = lab.ctl("policy apply own-topics").await;
@@ -219,13 +219,13 @@ async fn own_topics_lets_services_in_and_may_be_repeated() {
         policies.of("services"),
         Some(("allow connect\n".to_owned(), vec!["label service".to_owned()]))
     );
-    let (own, clients) = policies.of("own-topics").expect("it is made");
+    let (own, clients) = policies.of("own-topics").expect("the policy exists");
     assert_eq!(own, "allow connect\nallow publish,subscribe devices/${device}/#\n");
     assert_eq!(clients, ["device pump", "all clients"]);
 }
 
 #[tokio::test]
-async fn what_a_client_may_is_asked_and_told() {
+async fn policy_test_and_explain_report_client_permissions() {
     let lab = Lab::start([Script::default()]).await;
     let out = lab.ok("policy test pump publish a/b --qos 1 --retain --client-id x --tenant acme").await;
     for expected in
@@ -242,7 +242,7 @@ async fn what_a_client_may_is_asked_and_told() {
 }
 
 #[tokio::test]
-async fn arguments_that_mean_nothing_are_refused() {
+async fn invalid_arguments_are_rejected() {
     let lab = Lab::start([Script::default()]).await;
     for (line, expected) in [
         (

@@ -1,4 +1,4 @@
-//! The stand-in: services whose answers are a script.
+//! A mock control plane with scripted responses.
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -42,7 +42,7 @@ impl Pki {
     }
 }
 
-/// What a replica answers. Each stream gives its messages and ends.
+/// The responses of a mock replica. Each stream yields its messages and then ends.
 #[derive(Clone)]
 pub(crate) struct Script {
     pub(crate) transition: Result<v1::TransitionResponse, Status>,
@@ -52,7 +52,7 @@ pub(crate) struct Script {
     pub(crate) trusted: v1::CreateAuthorityResponse,
     pub(crate) audit: Vec<v1::AuditEntry>,
     pub(crate) certificates: u32,
-    /// The username whose password is refused.
+    /// The username for which setting a password fails.
     pub(crate) refused: &'static str,
 }
 
@@ -72,7 +72,7 @@ impl Default for Script {
 }
 
 impl Script {
-    /// One that refuses transitions.
+    /// Returns a script that rejects transitions with `status`.
     pub(crate) fn refusing(status: Status) -> Script {
         Script { transition: Err(status), ..Script::default() }
     }
@@ -85,7 +85,7 @@ struct Replica {
     passwords: SetPasswords,
 }
 
-/// By username.
+/// The `SetPassword` requests, by username.
 type SetPasswords = Arc<Mutex<BTreeMap<String, v1::SetPasswordRequest>>>;
 
 pub(crate) struct Server {
@@ -108,7 +108,7 @@ impl Server {
         let policies = Policies::default();
         let served = tonic::transport::Server::builder()
             .tls_config(tls)
-            .expect("its own certificate")
+            .expect("a valid TLS configuration")
             .add_service(CredentialsServer::new(replica.clone()))
             .add_service(CertificatesServer::new(replica.clone()))
             .add_service(AuthoritiesServer::new(replica.clone()))
@@ -121,14 +121,14 @@ impl Server {
         Server { address, seen, passwords, policies }
     }
 
-    /// The transitions that were asked for.
+    /// Returns the transition requests received so far.
     pub(crate) fn seen(&self) -> Vec<v1::TransitionRequest> {
-        self.seen.lock().expect("no panic while it is held").clone()
+        self.seen.lock().expect("the lock is not poisoned").clone()
     }
 
-    /// The passwords that were set.
+    /// Returns the passwords that were set, by username.
     pub(crate) fn passwords(&self) -> BTreeMap<String, v1::SetPasswordRequest> {
-        self.passwords.lock().expect("no panic while it is held").clone()
+        self.passwords.lock().expect("the lock is not poisoned").clone()
     }
 }
 
@@ -147,7 +147,7 @@ impl Credentials for Replica {
         &self,
         request: Request<v1::TransitionRequest>,
     ) -> Result<Response<v1::TransitionResponse>, Status> {
-        self.seen.lock().expect("no panic while it is held").push(request.into_inner());
+        self.seen.lock().expect("the lock is not poisoned").push(request.into_inner());
         self.script.transition.clone().map(Response::new)
     }
 
@@ -185,7 +185,7 @@ impl Certificates for Replica {
         &self,
         _: Request<v1::RegisterCertificateRequest>,
     ) -> Result<Response<v1::RegisterCertificateResponse>, Status> {
-        Err(Status::unimplemented("not asked for here"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn list(
@@ -222,7 +222,7 @@ impl Authorities for Replica {
         &self,
         _: Request<v1::CreateAuthorityRequest>,
     ) -> Result<Response<v1::CreateAuthorityResponse>, Status> {
-        Err(Status::unimplemented("not asked for here"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn trust(
@@ -236,21 +236,21 @@ impl Authorities for Replica {
         &self,
         _: Request<v1::SetFirstUseRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        Err(Status::unimplemented("not asked for here"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn list(
         &self,
         _: Request<v1::ListAuthoritiesRequest>,
     ) -> Result<Response<v1::ListAuthoritiesResponse>, Status> {
-        Err(Status::unimplemented("not asked for here"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 
     async fn root(
         &self,
         _: Request<v1::AuthorityName>,
     ) -> Result<Response<v1::AuthorityRootResponse>, Status> {
-        Err(Status::unimplemented("not asked for here"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 }
 
@@ -264,18 +264,18 @@ impl Passwords for Replica {
         if request.username == self.script.refused {
             return Err(Status::failed_precondition("it is a token; give another"));
         }
-        let mut passwords = self.passwords.lock().expect("no panic while it is held");
+        let mut passwords = self.passwords.lock().expect("the lock is not poisoned");
         passwords.insert(request.username.clone(), request);
         Ok(Response::new(v1::SetPasswordResponse { password: None, revision: passwords.len() as u64 }))
     }
 
-    /// A page has two at most.
+    /// Returns at most two passwords per page.
     async fn list(
         &self,
         request: Request<v1::ListPasswordsRequest>,
     ) -> Result<Response<v1::ListPasswordsResponse>, Status> {
         let after = request.into_inner().page_token;
-        let known = self.passwords.lock().expect("no panic while it is held");
+        let known = self.passwords.lock().expect("the lock is not poisoned");
         let mut later = known.values().filter(|password| password.username > after);
         let password = |request: &v1::SetPasswordRequest| v1::Password {
             username: request.username.clone(),
@@ -290,7 +290,7 @@ impl Passwords for Replica {
     }
 
     async fn show(&self, _: Request<v1::PasswordName>) -> Result<Response<v1::Password>, Status> {
-        Err(Status::unimplemented("not asked for here"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 }
 
@@ -317,7 +317,7 @@ impl Settings for Replica {
         &self,
         _: Request<v1::RehearseSettingRequest>,
     ) -> Result<Response<v1::ListSessionsResponse>, Status> {
-        Err(Status::unimplemented("not asked for here"))
+        Err(Status::unimplemented("not used by these tests"))
     }
 }
 

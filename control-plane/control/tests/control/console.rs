@@ -1,4 +1,4 @@
-//! The console, as curl sees it.
+//! Tests of the console, using curl.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 use crate::support::{Replicas, administrator, until};
 
-/// A browser that is signed in.
+/// A signed-in browser, simulated with curl and a cookie jar.
 struct Browser {
     address: String,
     jar: tempfile::NamedTempFile,
@@ -47,12 +47,12 @@ impl Browser {
         let done = command.args(arguments).arg(format!("{}{path}", self.address)).output().await?;
         ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
         let text = String::from_utf8(done.stdout)?;
-        let (page, code) = text.rsplit_once('\n').context("a code behind the page")?;
+        let (page, code) = text.rsplit_once('\n').context("no status code after the page")?;
         Ok((code.parse()?, page.to_owned()))
     }
 }
 
-/// Says that it has so many sessions, and answers no question.
+/// Starts a fake broker node that reports `sessions` sessions and ignores all queries.
 async fn crowd(replicas: &Replicas, name: &str, sessions: u64) -> Result<()> {
     let channel = replicas.channel_as(0, &replicas.join_broker(name).await?)?;
     let (out, outbound) = mpsc::channel(4);
@@ -85,13 +85,13 @@ async fn crowd(replicas: &Replicas, name: &str, sessions: u64) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_page_comes_at_once_beside_a_million_sessions() -> Result<()> {
+async fn overview_loads_quickly_with_a_million_sessions() -> Result<()> {
     let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     for number in 0..10 {
         crowd(&replicas, &format!("b{number}"), 100_000).await?;
     }
     let browser = Browser::sign_in(&replicas).await?;
-    until("they are counted", async || {
+    until("the sessions are counted", async || {
         Ok(browser.ask("/", &[]).await?.1.contains("1,000,000").then_some(()))
     })
     .await?;
@@ -106,13 +106,13 @@ async fn the_first_page_comes_at_once_beside_a_million_sessions() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_gets_in_by_another_name_from_another_site_or_without_a_cookie() -> Result<()> {
+async fn wrong_host_foreign_origin_and_missing_cookie_are_rejected() -> Result<()> {
     let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let browser = Browser::sign_in(&replicas).await?;
     let (code, _) = browser.ask("/", &["-H", "host: evil.example"]).await?;
-    ensure!(code == 421, "another name: {code}");
+    ensure!(code == 421, "wrong host: {code}");
     let (code, _) = browser.ask("/sign-out", &["-H", "origin: https://evil.example", "-X", "POST"]).await?;
-    ensure!(code == 403, "another site: {code}");
+    ensure!(code == 403, "foreign origin: {code}");
     let stranger = Browser { address: browser.address.clone(), jar: tempfile::NamedTempFile::new()? };
     let (code, page) = stranger.ask("/devices", &[]).await?;
     ensure!(code == 401 && page.contains("revoqctl console"), "{code}: {page}");
@@ -124,11 +124,11 @@ async fn nobody_gets_in_by_another_name_from_another_site_or_without_a_cookie() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_is_in_at_every_replica_until_its_administrator_is_removed() -> Result<()> {
+async fn sign_in_is_valid_on_every_replica_until_the_administrator_is_removed() -> Result<()> {
     let replicas = Replicas::start_with(3, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let olga = administrator(&replicas, "olga", v1::Role::Operator, 0).await?;
     let mut browser = Browser::sign_in_as(replicas.channel_as(0, &olga)?).await?;
-    let addresses = (0..3).map(|n| replicas.get(n).web_address().context("it serves the console"));
+    let addresses = (0..3).map(|n| replicas.get(n).web_address().context("no console address"));
     let addresses: Vec<_> = addresses.collect::<Result<_>>()?;
     for address in &addresses {
         browser.address = format!("http://{address}");
@@ -138,14 +138,14 @@ async fn a_browser_is_in_at_every_replica_until_its_administrator_is_removed() -
     AdministratorsClient::new(replicas.channel(0)?).remove(removed).await?;
     for address in &addresses {
         browser.address = format!("http://{address}");
-        until("she is out", async || Ok((browser.ask("/devices", &[]).await?.0 == 401).then_some(())))
+        until("she is out", async || Ok((browser.ask("access is denied", &[]).await?.0 == 401).then_some(())))
             .await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_is_found_stopped_and_let_in_again() -> Result<()> {
+async fn device_can_be_found_suspended_reactivated_and_revoked() -> Result<()> {
     let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let browser = Browser::sign_in(&replicas).await?;
     let issue = v1::IssueCertificateRequest {
@@ -154,7 +154,7 @@ async fn a_device_is_found_stopped_and_let_in_again() -> Result<()> {
         ..Default::default()
     };
     let issued = CertificatesClient::new(replicas.channel(0)?).issue(issue).await?.into_inner();
-    let certificate = issued.certificate.context("it is there")?;
+    let certificate = issued.certificate.context("no certificate was issued")?;
     let program = v1::CreateAccessRequest {
         name: "ci".to_owned(),
         role: v1::Role::Operator.into(),
@@ -177,13 +177,13 @@ async fn a_device_is_found_stopped_and_let_in_again() -> Result<()> {
         let (code, page) = browser.ask(&format!("/find?q={sought}"), &[]).await?;
         ensure!(code == 200 && page.contains(what), "{sought}: {page}");
     }
-    ensure!(browser.ask("/find?q=pump", &[]).await?.0 == 303, "the only device is shown at once");
+    ensure!(browser.ask("/find?q=pump", &[]).await?.0 == 303, "a single match redirects to the device");
 
     for (transition, state) in [("suspend", "suspended"), ("reactivate", "active"), ("revoke", "revoked")] {
         let address = format!("/change?transition={transition}&kind=device&tenant=default&name=pump-7");
         ensure!(
             browser.ask(&address, &[]).await?.1.contains("id=\"effect\""),
-            "{transition}: first what it does"
+            "{transition}: the effect is previewed first"
         );
         let (code, page) = browser.ask(&address, &["-d", "comment=as agreed"]).await?;
         ensure!(code == 303, "{transition}: {code} {page}");
@@ -195,7 +195,7 @@ async fn a_device_is_found_stopped_and_let_in_again() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hold_is_warned_about_and_a_repeat_leads_to_the_fence() -> Result<()> {
+async fn certificate_hold_warns_and_a_repeat_redirects_to_the_fence() -> Result<()> {
     let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let browser = Browser::sign_in(&replicas).await?;
     let (code, page) = browser.ask("/issue", &["-d", "tenant=default", "-d", "device=pump"]).await?;
@@ -223,13 +223,13 @@ async fn revocation_works_while_the_message_log_has_no_quorum() -> Result<()> {
         ensure!(browser.ask("/issue", &["-d", "tenant=default", "-d", device]).await?.0 == 200);
     }
     for n in [1, 2] {
-        replicas.get(n).messages().context("it has the message log")?.shutdown().await;
+        replicas.get(n).messages().context("no message log")?.shutdown().await;
     }
     until("the console shows the outage", async || {
         Ok(browser.ask("/nodes", &[]).await?.1.contains("the message log has no leader").then_some(()))
     })
     .await?;
-    until("it is ready", async || Ok(replicas.get(0).is_ready().then_some(()))).await?;
+    until("the replica is ready", async || Ok(replicas.get(0).is_ready().then_some(()))).await?;
 
     // On a busy machine the credentials group can have elections too, so requests are repeated.
     let expect = async |path: &str, arguments: &[&str], code: u16, text: &str| {
@@ -263,7 +263,7 @@ fn tone(state: &str) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn for_a_signing_request_there_is_no_key() -> Result<()> {
+async fn issuing_from_a_csr_offers_no_key_download() -> Result<()> {
     let replicas = Replicas::start_with(1, |config| config.web_listen = "127.0.0.1:0".parse().ok()).await?;
     let browser = Browser::sign_in(&replicas).await?;
     let request =
@@ -272,6 +272,6 @@ async fn for_a_signing_request_there_is_no_key() -> Result<()> {
     let form = ["-d", "tenant=default", "-d", "device=pump-7", "--data-urlencode", &request];
     let (code, page) = browser.ask("/issue", &form).await?;
     ensure!(code == 200 && page.contains("download=\"client.crt\""), "{code}: {page}");
-    ensure!(!page.contains("client.key\""), "the device has it: {page}");
+    ensure!(!page.contains("client.key\""), "only the device has the key: {page}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Who may call what, over real connections; brokers' calls; HTTP.
+//! Access control over real connections, the calls of broker nodes, and the HTTP endpoints.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -28,7 +28,7 @@ async fn refusals(replicas: &Replicas, actor: &str) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_get_what_their_role_allows() -> Result<()> {
+async fn roles_limit_what_callers_may_do() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let anonymous = replicas.channel_as(0, &replicas.anonymous()?)?;
     let root = ClusterClient::new(anonymous.clone()).root(v1::ClusterRootRequest {}).await?.into_inner();
@@ -50,7 +50,7 @@ async fn callers_get_what_their_role_allows() -> Result<()> {
     };
     let refusal = CredentialsClient::new(operator.clone()).transition(suspend).await;
     refused(refusal, Code::PermissionDenied, &["tenant default", "administrator", "otto"])?;
-    until("both refusals are in the audit log", async || {
+    until("both rejections are in the audit log", async || {
         Ok((refusals(&replicas, "otto").await? == ["permission_denied"; 2]).then_some(()))
     })
     .await?;
@@ -66,17 +66,17 @@ async fn callers_get_what_their_role_allows() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_administrator_is_told_so() -> Result<()> {
+async fn expired_administrator_gets_an_explanatory_error() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let short = administrator(&replicas, "short", v1::Role::Auditor, 1_000).await?;
     let old = replicas.channel_as(0, &short)?;
     let list = async |channel| SettingsClient::new(channel).list(v1::ListSettingsRequest {}).await;
-    let status = until("it expires", async || Ok(list(old.clone()).await.err())).await?;
+    let status = until("the certificate expires", async || Ok(list(old.clone()).await.err())).await?;
     let names = ["short", "expired at", "administrator issue"];
     refused(Err::<(), _>(status), Code::Unauthenticated, &names)?;
-    // A new handshake succeeds too, so that the answer can say why.
+    // A new handshake succeeds too, so that the response can give the reason.
     refused(list(replicas.channel_as(0, &short)?).await, Code::Unauthenticated, &names)?;
-    until("the refusals are in the audit log", async || {
+    until("the rejections are in the audit log", async || {
         Ok(refusals(&replicas, "short").await?.contains(&"unauthenticated".to_owned()).then_some(()))
     })
     .await?;
@@ -105,7 +105,7 @@ async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
         "{joined:?}"
     );
     let forged = v1::JoinRequest { token: format!("{}x", &join.token[..join.token.len() - 1]), ..join };
-    ensure!(anonymous.join(forged).await.is_err(), "a token of another secret");
+    ensure!(anonymous.join(forged).await.is_err(), "a token with the wrong secret is rejected");
 
     let broker = replicas.identity(&joined.certificates, key.serialized_der())?;
     let broker = replicas.channel_as(0, &broker)?;
@@ -149,7 +149,7 @@ async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_have_a_limit() -> Result<()> {
+async fn oversized_grpc_messages_are_rejected() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let huge = v1::RegisterCertificateRequest {
         tenant: TENANT.into(),
@@ -173,7 +173,7 @@ async fn get(address: SocketAddr, path: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn http_tells_health_metrics_and_roots() -> Result<()> {
+async fn http_serves_health_metrics_and_root_certificates() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let address = replicas.get(0).http_address().context("an HTTP address")?;
     let create =
@@ -197,13 +197,13 @@ async fn http_tells_health_metrics_and_roots() -> Result<()> {
         ensure!(answer.starts_with("HTTP/1.1 404"), "{path}: {answer}");
     }
     let pem = get(address, "/root.pem").await?;
-    ensure!(pem.ends_with(&replicas.bundle()?.authority), "the root is the bundle's");
+    ensure!(pem.ends_with(&replicas.bundle()?.authority), "the root matches the bundle");
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_ends_with_its_administrator() -> Result<()> {
+async fn watch_ends_when_its_administrator_is_removed() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let watcher = administrator(&replicas, "wanda", v1::Role::Auditor, 60_000).await?;
     let mut client = CredentialsClient::new(replicas.channel_as(0, &watcher)?);
@@ -220,7 +220,7 @@ async fn a_watch_ends_with_its_administrator() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_handshakes_delay_nobody() -> Result<()> {
+async fn stalled_handshakes_do_not_delay_other_clients() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let mut stalled = Vec::new();
     for _ in 0..100 {
@@ -236,7 +236,7 @@ async fn stalled_handshakes_delay_nobody() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_bound_to_a_tenant_sees_and_changes_nothing_else() -> Result<()> {
+async fn tenant_administrator_cannot_see_or_change_other_tenants() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let mut tenants = TenantsClient::new(replicas.channel(0)?);
     for name in ["acme", "other"] {
@@ -260,7 +260,7 @@ async fn who_is_bound_to_a_tenant_sees_and_changes_nothing_else() -> Result<()> 
     let foreign = CertificatesClient::new(replicas.channel(0)?).issue(issue("other")).await?.into_inner();
     let foreign = foreign.certificate.context("issued")?;
     let device = v1::DeviceName { tenant: "other".into(), name: "pump".into() };
-    // Whoever names another tenant is told that it is not his. Whose an identifier is, nobody else learns.
+    // Naming another tenant is denied. An identifier is "not found", so that its tenant is not revealed.
     let selectors = [
         (v1::selector::Selector::CertificateId(foreign.id.clone()), Code::NotFound, "of your tenant"),
         (v1::selector::Selector::Fingerprint(foreign.fingerprint.clone()), Code::NotFound, "of your tenant"),
@@ -293,7 +293,7 @@ async fn who_is_bound_to_a_tenant_sees_and_changes_nothing_else() -> Result<()> 
     ensure!(log.tenant == "acme" && log.until == log.last, "{log:?}");
     ensure!(subjects.len() >= 3 && subjects.iter().all(|subject| subject.contains("acme")), "{subjects:?}");
     let by_olga = log.entries.iter().any(|entry| entry.actor == "acme/olga" && entry.action == "issue");
-    ensure!(by_olga, "the log names her with her tenant: {log:?}");
+    ensure!(by_olga, "the actor includes the tenant: {log:?}");
     replicas.stop().await;
     Ok(())
 }

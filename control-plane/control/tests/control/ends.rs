@@ -1,4 +1,4 @@
-//! How a replica ends by itself: what it says, with which code, and what becomes of those that it served.
+//! Fatal errors of a replica: messages, exit codes, and the effect on its clients.
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -36,23 +36,23 @@ async fn get(address: SocketAddr, path: &str) -> Result<String> {
     Ok(answer)
 }
 
-/// A file system in memory, which is there until this is dropped.
+/// A small tmpfs, unmounted on drop.
 struct Small(PathBuf);
 
 impl Small {
-    /// `None` where this process may not mount.
+    /// Returns `None` if this process is not permitted to mount.
     fn mount(at: &Path) -> Result<Option<Small>> {
         std::fs::create_dir_all(at)?;
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", "size=24m", "tmpfs"]).arg(at).output()?;
         if !mounted.status.success() {
-            println!("skipped: nothing can be mounted here: {}", String::from_utf8_lossy(&mounted.stderr));
+            println!("skipped: cannot mount a tmpfs: {}", String::from_utf8_lossy(&mounted.stderr));
             return Ok(None);
         }
         Ok(Some(Small(at.to_owned())))
     }
 
-    /// Takes what is left, also of what was reserved and given back since the last time.
+    /// Fills all free space, including space that was released since the last call.
     fn fill(&self) -> Result<()> {
         let mut file = std::fs::File::options().create(true).append(true).open(self.0.join("filler"))?;
         loop {
@@ -72,7 +72,7 @@ impl Small {
 impl Drop for Small {
     fn drop(&mut self) {
         let unmounted = Command::new("umount").arg("--lazy").arg(&self.0).status();
-        assert!(unmounted.is_ok_and(|status| status.success()), "{} stays mounted", self.0.display());
+        assert!(unmounted.is_ok_and(|status| status.success()), "unmounting {} failed", self.0.display());
     }
 }
 
@@ -88,7 +88,7 @@ async fn join_broker(replicas: &Replicas) -> Result<Tls> {
     replicas.identity(&joined.certificates, key.serialized_der())
 }
 
-/// A broker's watch stream at replica `n`, once it has begun.
+/// Opens a broker's watch stream to replica `n` and waits for the first message.
 async fn watch(
     replicas: &Replicas,
     n: usize,
@@ -100,7 +100,7 @@ async fn watch(
     let hello = tokio_stream::once(v1::BrokerMessage { message: Some(hello) });
     let channel =
         replicas.channel_as(n, broker).map_err(|error| tonic::Status::unknown(error.to_string()))?;
-    // The broker goes on renewing, so that nobody takes it for gone.
+    // Keep renewing the lease, so that the broker is not considered lost.
     let renewals = unfold(1, |sequence| async move {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let renew = Message::Renew(Renew { sequence, ..Renew::default() });
@@ -113,7 +113,7 @@ async fn watch(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_whose_disk_is_full_sends_everybody_away() -> Result<()> {
+async fn replica_with_a_full_disk_rejects_all_clients() -> Result<()> {
     let mut replicas = Replicas::start(2).await?;
     let Some(disk) = Small::mount(&replicas.data(2))? else { return Ok(()) };
     replicas.add().await?;
@@ -155,11 +155,11 @@ async fn a_replica_whose_disk_is_full_sends_everybody_away() -> Result<()> {
     let mut settings = SettingsClient::new(replicas.channel(2)?);
     refused(settings.list(v1::ListSettingsRequest {}).await, Code::Unavailable, &[STOPPED])?;
 
-    until("the others go on", async || Ok(replicas.get(0).commit_empty().await.ok())).await?;
+    until("the other replicas commit", async || Ok(replicas.get(0).commit_empty().await.ok())).await?;
     replicas.stop_one(2).await;
     disk.free()?;
     replicas.start_one(2).await?;
-    until("it has caught up", async || {
+    until("the replica has caught up", async || {
         let (there, here) = (replicas.get(0).status(), replicas.get(2).status());
         Ok((replicas.get(2).is_ready() && there.applied == here.applied).then_some(()))
     })
@@ -169,12 +169,12 @@ async fn a_replica_whose_disk_is_full_sends_everybody_away() -> Result<()> {
     Ok(())
 }
 
-/// Commits a batch. Some outcomes are unknown, where the replica that stops leads.
+/// Commits a batch. Errors are ignored, because outcomes are unknown if the failing replica is the leader.
 async fn commit(replicas: &Replicas) {
     join_all((0..256).map(|_| replicas.get(0).commit_empty())).await;
 }
 
-/// Commits until the process has ended by itself, and answers with its code.
+/// Commits until the process exits, and returns its exit code.
 async fn commit_until_it_ends(replicas: &Replicas, process: &mut Process) -> Result<i32> {
     let committing = async {
         loop {
@@ -183,12 +183,12 @@ async fn commit_until_it_ends(replicas: &Replicas, process: &mut Process) -> Res
     };
     tokio::select! {
         code = process.ended() => code,
-        () = committing => unreachable!("it goes on"),
+        () = committing => unreachable!("the loop never ends"),
     }
 }
 
 async fn caught_up(replicas: &Replicas) -> Result<()> {
-    until("all three are up and equal", async || {
+    until("all three replicas have caught up", async || {
         replicas.get(0).commit_empty().await?;
         let status = replicas.get(0).status();
         let matched = status.members.iter().filter(|member| member.matched >= Some(status.applied - 1));
@@ -198,13 +198,13 @@ async fn caught_up(replicas: &Replicas) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_process_ends_with_a_code_that_tells_whether_to_start_it_again() -> Result<()> {
+async fn exit_code_indicates_whether_a_restart_can_help() -> Result<()> {
     let mut replicas = Replicas::start(2).await?;
-    // The founder leads: the process below never does while the limit is on.
+    // The bootstrap replica is the leader, so the process below never leads while it is limited.
     replicas.follower().await?;
     let token = replicas.get(0).create_join_token(NodeKind::Replica, Some(1), TOKEN_TTL).await?;
     let (data, at) = (replicas.data(2), replicas.get(0).address().to_string());
-    // Blocks of 512 bytes.
+    // `ulimit -f` counts blocks of 512 bytes.
     let mut process = Process::start_limited(&data, "replica-2", Some((&token, &at)), "-f 512")?;
     ensure!(commit_until_it_ends(&replicas, &mut process).await? == 3, "{}", process.log());
     let log = process.log();
@@ -214,14 +214,14 @@ async fn the_process_ends_with_a_code_that_tells_whether_to_start_it_again() -> 
     );
     let last = log.lines().last().unwrap_or_default();
     ensure!(last.starts_with("revoq-control: the disk fails") && last.contains("File too large"), "{log}");
-    // The same data, and a disk that works.
+    // Restart with the same data and no file size limit.
     let process = Process::start(&data, "replica-2", None)?;
     caught_up(&replicas).await.with_context(|| process.log())?;
 
-    // The newest log is cut in half after its death. All of it was acknowledged: at the end of a log there may be something that
-    // was not, and a replica goes on without that.
+    // Kill the replica and truncate its newest write-ahead log to half. Wait until all of it is acknowledged
+    // first, because a replica tolerates the loss of an unacknowledged tail.
     commit(&replicas).await;
-    until("it has acknowledged everything", async || {
+    until("all entries are replicated", async || {
         let status = replicas.get(0).status();
         let matched = status.members.iter().filter(|member| member.matched >= Some(status.last_log));
         Ok((matched.count() == 3).then_some(()))
@@ -253,8 +253,8 @@ async fn the_process_ends_with_a_code_that_tells_whether_to_start_it_again() -> 
         "{last}"
     );
 
-    // As the message says.
-    let node = replicas.get(0).status().members.iter().map(|member| member.node).max().context("three")?;
+    // Apply the remedy that the error message gives.
+    let node = replicas.get(0).status().members.iter().map(|member| member.node).max().context("no members")?;
     let mut cluster = v1::cluster_client::ClusterClient::new(replicas.channel(0)?);
     cluster.remove_node(v1::RemoveNodeRequest { node }).await?;
     std::fs::remove_dir_all(&data)?;
@@ -265,23 +265,23 @@ async fn the_process_ends_with_a_code_that_tells_whether_to_start_it_again() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_idle_connections_than_files_may_be_open_do_not_end_a_replica() -> Result<()> {
+async fn idle_connections_beyond_the_file_limit_do_not_stop_a_replica() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("0");
     let process = Process::start_limited(&data, "replica-0", None, "-n 256")?;
-    let address = until("it has founded a cluster", async || Ok(address(&data).ok())).await?;
+    let address = until("the cluster is bootstrapped", async || Ok(address(&data).ok())).await?;
     let before = administrator(&data, &address)?;
-    until("it takes changes", async || Ok(change(before.clone()).await.ok())).await?;
+    until("changes are accepted", async || Ok(change(before.clone()).await.ok())).await?;
     let idle = join_all((0..400).map(|_| TcpStream::connect(&address))).await;
     ensure!(idle.iter().filter(|connection| connection.is_ok()).count() > 256, "{idle:?}");
-    // The store looks after its files each second.
+    // The store checks its files every second.
     for _ in 0..40 {
         change(before.clone()).await.with_context(|| process.log())?;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    // Who does not begin to shake hands is sent away.
+    // Connections that do not start a TLS handshake are closed.
     let after = administrator(&data, &address)?;
-    until("others get in again", async || Ok(change(after.clone()).await.ok())).await?;
+    until("new connections work", async || Ok(change(after.clone()).await.ok())).await?;
     drop(idle);
     Ok(())
 }
@@ -291,10 +291,10 @@ async fn a_second_process_does_not_touch_the_data_of_the_first() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("0");
     let process = Process::start(&data, "replica-0", None)?;
-    let address = until("it has founded a cluster", async || Ok(address(&data).ok())).await?;
+    let address = until("the cluster is bootstrapped", async || Ok(address(&data).ok())).await?;
     let administrator = administrator(&data, &address)?;
-    until("it takes changes", async || Ok(change(administrator.clone()).await.ok())).await?;
-    // At an address of its own, or it would end before it comes to the data.
+    until("changes are accepted", async || Ok(change(administrator.clone()).await.ok())).await?;
+    // Use a different address, or the process would exit before it opens the data directory.
     let second = Command::new(env!("CARGO_BIN_EXE_revoq-control"))
         .args(["--name", "replica-0", "--listen", "127.0.0.2:0", "--advertise", &address, "--data"])
         .arg(&data)
@@ -305,31 +305,31 @@ async fn a_second_process_does_not_touch_the_data_of_the_first() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_start_that_was_cut_short_is_begun_again() -> Result<()> {
+async fn interrupted_join_is_retried() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
-    // Before the answer came: the token is used up, and nothing but the mark is there.
+    // Interrupted before the join response arrived: only the marker file exists.
     let token = replicas.get(0).create_join_token(NodeKind::Replica, Some(1), TOKEN_TTL).await?;
     std::fs::create_dir_all(replicas.data(1))?;
     std::fs::write(replicas.data(1).join("joining"), "")?;
-    let without = Replica::start(replicas.config(1)).await.err().context("it must not found a cluster")?;
+    let without = Replica::start(replicas.config(1)).await.err().context("it must not bootstrap a cluster")?;
     ensure!(without.exit_code() == 2 && without.to_string().contains("has begun to join"), "{without}");
     let forged = JoinToken { secret: [7; 32], ..token.parse()? };
     let used =
-        replicas.join(1, forged.to_string()).await.err().context("a token that nobody knows")?.to_string();
+        replicas.join(1, forged.to_string()).await.err().context("an unknown token must be rejected")?.to_string();
     ensure!(used.contains("an earlier start has begun to join"), "{used}");
-    // After it was written down, and before the state was made.
+    // Interrupted after `node.toml` was written, but before the state was created.
     let state = replicas.data(1).join("state");
     std::os::unix::fs::symlink(replicas.data(1).join("nowhere"), &state)?;
-    replicas.join(1, token).await.err().context("the state cannot be made")?;
+    replicas.join(1, token).await.err().context("creating the state must fail")?;
     ensure!(replicas.data(1).join("node.toml").exists() && replicas.data(1).join("joining").exists());
     std::fs::remove_file(&state)?;
     let again = Replica::start(replicas.config(1)).await?;
-    until("it has caught up", async || Ok(again.is_ready().then_some(()))).await?;
+    until("the replica has caught up", async || Ok(again.is_ready().then_some(()))).await?;
     again.shutdown().await;
-    // From then on it has promises to keep.
+    // From now on the replica is a member, so it must not start without its state.
     ensure!(!replicas.data(1).join("joining").exists());
     std::fs::remove_dir_all(&state)?;
-    let gone = Replica::start(replicas.config(1)).await.err().context("without its state")?;
+    let gone = Replica::start(replicas.config(1)).await.err().context("a missing state must be fatal")?;
     ensure!(gone.exit_code() == 4, "{gone}");
     replicas.stop().await;
     Ok(())

@@ -1,4 +1,4 @@
-//! How long a cluster is without a leader, and that it keeps the one it has.
+//! Failover time, and leader stability under CPU load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,14 +9,14 @@ use crate::support::process::{Processes, change};
 use anyhow::{Context, Result, ensure};
 use tokio::task::JoinSet;
 
-/// Until the first new change is committed after the leader's death. Timing tests run alone.
+/// The maximum time from killing the leader to the next commit. Timing tests run alone.
 const LIMIT: Duration = Duration::from_secs(2);
 
 fn long() -> bool {
     std::env::var_os("REVOQ_LONG").is_some()
 }
 
-/// From the death of the leader to the first change through any of the others.
+/// Kills the leader and returns the time until a change succeeds through another replica.
 async fn failover(processes: &mut Processes) -> Result<Duration> {
     let leader = processes.settled().await?;
     let others: Vec<_> = (0..3).filter(|n| *n != leader).map(|n| processes.channel(n)).collect();
@@ -30,7 +30,7 @@ async fn failover(processes: &mut Processes) -> Result<Duration> {
             }
         });
     }
-    tokio::time::timeout(Duration::from_secs(30), trying.join_next()).await?.context("one of two")??;
+    tokio::time::timeout(Duration::from_secs(30), trying.join_next()).await?.context("no task was started")??;
     let took = since.elapsed();
     processes.start_again(leader)?;
     Ok(took)
@@ -53,7 +53,7 @@ async fn a_killed_leader_is_replaced_within_two_seconds() -> Result<()> {
     Ok(())
 }
 
-/// Keeps every core busy, twice over.
+/// Runs two spinning threads per core until dropped.
 struct Busy(Arc<AtomicBool>);
 
 impl Busy {
@@ -74,7 +74,7 @@ impl Drop for Busy {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_machine_keeps_its_leader() -> Result<()> {
+async fn leader_is_stable_under_cpu_load() -> Result<()> {
     let mut replicas =
         Replicas::start_with(3, |config| config.timings = revoq_control::Timings::default()).await?;
     replicas.follower().await?;

@@ -1,4 +1,4 @@
-//! Fences over real replicas, with brokers that are nothing but a watch stream.
+//! Fences on real replicas, with fake brokers that only hold a watch stream.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,12 +23,12 @@ use tonic::{Code, Streaming};
 
 const RENEWAL: Duration = Duration::from_millis(100);
 
-/// A broker that applies what it is told and cuts one session at each event.
+/// A fake broker that acknowledges every event and reports one cut session for each.
 struct Broker {
     name: String,
-    /// It reads and says nothing any more.
+    /// While set, the broker sends nothing.
     mute: Arc<AtomicBool>,
-    /// Grants that it has had.
+    /// The number of lease grants received.
     grants: watch::Receiver<u64>,
     to_replica: mpsc::Sender<BrokerMessage>,
     task: JoinHandle<()>,
@@ -45,7 +45,7 @@ fn say(message: Message) -> BrokerMessage {
 }
 
 impl Broker {
-    /// Joins, and watches at replica `n` until it holds a lease.
+    /// Joins, opens a watch stream to replica `n`, and waits for a lease.
     async fn start(replicas: &Replicas, n: usize, name: &str) -> Result<Broker> {
         let identity = replicas.join_broker(name).await?;
         let stream = until("the replica knows the node", async || {
@@ -69,7 +69,7 @@ impl Broker {
     /// Waits for the next grant.
     async fn granted(&mut self) -> Result<()> {
         self.grants.mark_unchanged();
-        tokio::time::timeout(Duration::from_secs(20), self.grants.changed()).await?.context("it watches")
+        tokio::time::timeout(Duration::from_secs(20), self.grants.changed()).await?.context("the stream ended")
     }
 }
 
@@ -150,7 +150,7 @@ fn state(update: &FenceUpdate, broker: &Broker) -> Result<FenceState> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fences_at_any_replica_name_every_broker() -> Result<()> {
+async fn fence_on_any_replica_lists_every_broker() -> Result<()> {
     let mut replicas = Replicas::start(3).await?;
     replicas.follower().await?;
     let mut brokers = Vec::new();
@@ -170,8 +170,8 @@ async fn fences_at_any_replica_name_every_broker() -> Result<()> {
         }
     }
     times.sort();
-    ensure!(times[15] < Duration::from_millis(500), "no timer is on the path: {times:?}");
-    println!("change answered to fence complete: p50 {:?}, max {:?}", times[15], times[29]);
+    ensure!(times[15] < Duration::from_millis(500), "fences must not wait for a timer: {times:?}");
+    println!("from response to complete fence: p50 {:?}, max {:?}", times[15], times[29]);
 
     let request = v1::ListSessionsRequest::default();
     let listed = SessionsClient::new(replicas.channel(1)?).list(request).await?.into_inner();
@@ -187,7 +187,7 @@ async fn fences_at_any_replica_name_every_broker() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_broker_is_fenced_by_time_and_one_that_leaves_at_once() -> Result<()> {
+async fn silent_broker_is_fenced_by_timeout_and_departing_broker_immediately() -> Result<()> {
     let mut replicas = Replicas::start(3).await?;
     let follower = replicas.follower().await?;
     set(&replicas, 0, "stale_grace", "400ms").await?;
@@ -220,7 +220,7 @@ async fn a_silent_broker_is_fenced_by_time_and_one_that_leaves_at_once() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fence_goes_on_at_the_next_leader() -> Result<()> {
+async fn fence_continues_after_a_leader_change() -> Result<()> {
     let mut replicas = Replicas::start(3).await?;
     let follower = replicas.follower().await?;
     set(&replicas, 0, "stale_grace", "1s").await?;
@@ -232,7 +232,7 @@ async fn a_fence_goes_on_at_the_next_leader() -> Result<()> {
     broker.mute.store(true, Ordering::SeqCst);
     let revision = set(&replicas, 0, "cut_deadline", "1s").await?;
     let mut fence = fence(&replicas, follower, revision).await?;
-    let update = fence.next().await.context("an update at once")??;
+    let update = fence.next().await.context("no initial update")??;
     ensure!(!update.complete && state(&update, &broker)? == FenceState::Waiting, "{update:?}");
     let leader = (0..3).find(|n| Replica::is_leader(replicas.get(*n))).context("a leader")?;
     replicas.stop_one(leader).await;

@@ -1,4 +1,4 @@
-//! Certificates that a broker node hands over because they are not registered, over gRPC: whom to believe, and who may say so.
+//! Registration on first use over gRPC: which certificates are accepted, and who may set the rules.
 
 use anyhow::{Context, Result, ensure};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
@@ -29,7 +29,7 @@ impl Factory {
         Ok(Factory { der: params.self_signed(&key)?.der().to_vec(), issuer: Issuer::new(params, key) })
     }
 
-    /// What the client of a new certificate shows.
+    /// Returns the request that a broker node sends for a new, unregistered certificate.
     fn newcomer(&self, common_name: &str) -> Result<v1::FirstUseRequest> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, common_name);
@@ -44,13 +44,13 @@ impl Factory {
     }
 }
 
-/// The number of the last audit entry.
+/// Returns the number of the last audit entry.
 async fn audited(channel: &Channel) -> Result<u64> {
     Ok(AuditClient::new(channel.clone()).list(v1::ListAuditRequest::default()).await?.into_inner().last)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_is_registered_once_whoever_hands_it_over() -> Result<()> {
+async fn concurrent_first_use_registers_a_certificate_once() -> Result<()> {
     let mut replicas = Replicas::start(3).await?;
     let channel = replicas.channel(0)?;
     let factory = Factory::new()?;
@@ -63,12 +63,12 @@ async fn a_certificate_is_registered_once_whoever_hands_it_over() -> Result<()> 
         let (first, second) = tokio::join!(one.first_use(request.clone()), other.first_use(request));
         let (first, second) = (first?.into_inner(), second?.into_inner());
         ensure!(first.certificate == second.certificate, "{first:?} and {second:?}");
-        let certificate = first.certificate.context("it is registered")?;
+        let certificate = first.certificate.context("the certificate is not registered")?;
         ensure!((&*certificate.device, &*certificate.authority) == (&*format!("pump {number}"), "factory"));
         ensure!(first.effective == v1::State::Inactive as i32 && first.refusal.is_empty());
     }
 
-    // A broker node that hands over whatever it likes is not believed, and fills no log.
+    // The control plane verifies what a broker node submits, and rejections do not fill the audit log.
     let before = audited(&channel).await?;
     let mut forged = factory.newcomer("forged")?;
     let last = forged.chain[0].len() - 1;
@@ -90,13 +90,13 @@ async fn a_certificate_is_registered_once_whoever_hands_it_over() -> Result<()> 
     let answer = one.first_use(factory.newcomer("taken")?).await?.into_inner();
     ensure!(answer.refused_device.is_some_and(|device| device.name == "taken"), "{}", answer.refusal);
     refused(one.first_use(v1::FirstUseRequest::default()).await, Code::InvalidArgument, &["chain"])?;
-    ensure!(audited(&channel).await? == before, "a refusal is in the audit log");
+    ensure!(audited(&channel).await? == before, "a rejection was written to the audit log");
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_are_for_administrators_of_their_tenant() -> Result<()> {
+async fn first_use_rules_require_an_administrator_of_the_tenant() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let channel = replicas.channel(0)?;
     TenantsClient::new(channel.clone()).create(v1::CreateTenantRequest { name: "acme".into() }).await?;
@@ -124,7 +124,7 @@ async fn rules_are_for_administrators_of_their_tenant() -> Result<()> {
     let listed = AuthoritiesClient::new(bound).list(list).await?.into_inner().authorities;
     ensure!(listed[0].first_use.as_ref().is_some_and(|rule| rule.device == "${san.dns}"), "{listed:?}");
 
-    // Its devices are that tenant's, whichever broker node they come to.
+    // The tenant's rule applies on any broker node.
     let broker = replicas.join_broker("broker-1").await?;
     let mut node = NodeClient::new(replicas.channel_as(0, &broker)?);
     let answer = node.first_use(factory.newcomer("pump")?).await?.into_inner();

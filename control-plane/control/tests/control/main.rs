@@ -1,4 +1,4 @@
-//! The control plane over real connections, with real replicas: in this process, or as processes of their own.
+//! Integration tests of the control plane over real connections, with replicas in or outside this process.
 
 mod console;
 mod desk;

@@ -1,4 +1,4 @@
-//! Broker nodes learn from the control plane where the others are reached.
+//! Broker nodes learn each other's mesh addresses from the control plane.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use tonic::{Code, Streaming};
 const RENEWAL: Duration = Duration::from_millis(200);
 const WITHIN: Duration = Duration::from_secs(40);
 
-/// A broker that renews its lease and keeps a view. Dropped, it is gone without a farewell.
+/// A fake broker that renews its lease and maintains a view. On drop, it vanishes without a `Farewell`.
 struct Broker {
     view: watch::Receiver<View>,
     task: JoinHandle<Result<()>>,
@@ -35,7 +35,7 @@ impl Drop for Broker {
 }
 
 impl Broker {
-    /// Joins, and watches at replica `n`; it has no link to those nodes.
+    /// Joins and watches replica `n`. The broker reports that it has no link to the nodes in `no_link_to`.
     async fn start(
         replicas: &Replicas,
         n: usize,
@@ -57,7 +57,7 @@ impl Broker {
         Ok(Broker { view, task })
     }
 
-    /// Waits until it knows these names and addresses, in the order in which the nodes joined.
+    /// Waits until the view lists exactly these peer names and addresses, in join order.
     async fn knows(&mut self, expected: &[(&str, &str)]) -> Result<()> {
         let peers = |view: &View| -> Vec<(String, String)> {
             view.peers().map(|peer| (peer.name.to_string(), peer.address.clone())).collect()
@@ -65,7 +65,7 @@ impl Broker {
         let expected: Vec<_> =
             expected.iter().map(|(name, address)| ((*name).to_owned(), (*address).to_owned())).collect();
         let found = timeout(WITHIN, self.view.wait_for(|view| peers(view) == expected)).await.map(|_| ());
-        found.with_context(|| format!("{expected:?} is not {:?}", peers(&self.view.borrow())))
+        found.with_context(|| format!("expected {expected:?}, got {:?}", peers(&self.view.borrow())))
     }
 }
 
@@ -94,7 +94,7 @@ async fn serve(
     }
 }
 
-/// The view after a message.
+/// Returns the view that results from applying a message.
 fn hear(sent: v1::ControlMessage, view: &View) -> Result<View> {
     let mut view = view.clone();
     match sent.message {
@@ -114,7 +114,7 @@ fn hear(sent: v1::ControlMessage, view: &View) -> Result<View> {
     Ok(view)
 }
 
-/// What a process of today's release says that is reached there.
+/// Returns the `Hello` of a current-release broker whose mesh address is `address`.
 fn reached_at(address: &str) -> Hello {
     let (incarnation, address) = (vec![1; 16].into(), address.to_owned());
     Hello { incarnation, address, features: features::known(), ..Hello::default() }
@@ -126,12 +126,12 @@ async fn set(replicas: &Replicas, key: &str, value: &str) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn brokers_learn_of_each_other() -> Result<()> {
+async fn brokers_discover_each_other() -> Result<()> {
     let mut replicas = Replicas::start(2).await?;
     set(&replicas, "lease", "1s").await?;
     let mut first = Broker::start(&replicas, 0, "b1", reached_at("b1.example:7001"), &[]).await?;
     first.knows(&[("b1", "b1.example:7001")]).await?;
-    let node = first.view.borrow().peers().next().context("itself")?.node.0;
+    let node = first.view.borrow().peers().next().context("no peers")?.node.0;
     let mut second = Broker::start(&replicas, 1, "b2", reached_at("[::1]:7002"), &[node, 999]).await?;
     for broker in [&mut first, &mut second] {
         broker.knows(&[("b1", "b1.example:7001"), ("b2", "[::1]:7002")]).await?;
@@ -145,7 +145,7 @@ async fn brokers_learn_of_each_other() -> Result<()> {
         .await?;
     }
 
-    // Its process dies, and the next one joins anew.
+    // The first broker crashes, and its replacement joins under the same name.
     drop(first);
     let mut again = Broker::start(&replicas, 0, "b1", reached_at("b1.example:7003"), &[]).await?;
     for broker in [&mut second, &mut again] {
@@ -156,7 +156,7 @@ async fn brokers_learn_of_each_other() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_mesh_waits_until_every_node_knows_it() -> Result<()> {
+async fn mesh_is_enabled_once_every_node_supports_it() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     set(&replicas, "lease", "1s").await?;
     // New clusters use these two from the start.
@@ -165,7 +165,7 @@ async fn the_mesh_waits_until_every_node_knows_it() -> Result<()> {
     let mut old = Broker::start(&replicas, 0, "old", released.clone(), &[]).await?;
     old.view.wait_for(|view| view.revision() > Revision(0)).await?;
     let mut new = Broker::start(&replicas, 0, "new", reached_at("new:7001"), &[]).await?;
-    until("it holds a lease", async || {
+    until("the new broker holds a lease", async || {
         let nodes = replicas.status(0).await?.nodes;
         Ok(nodes.iter().any(|node| node.name == "new" && node.status == "fresh").then_some(()))
     })
@@ -175,24 +175,24 @@ async fn the_mesh_waits_until_every_node_knows_it() -> Result<()> {
         broker.view.wait_for(|view| view.revision() >= revision).await?;
         broker.knows(&[]).await?;
     }
-    // The old one would not drain, so no command may ask for that.
+    // The old broker does not support draining, so the command must be rejected.
     let request = v1::DrainNodeRequest { node: "new".to_owned(), duration_ms: 0 };
     let drained = NodesClient::new(replicas.channel(0)?).drain(request).await;
     refused(drained, Code::FailedPrecondition, &["this needs drain", "broker old (node", "upgrade"])?;
-    ensure!(replicas.status(0).await?.features == ["durable-revocation", "login"], "not in use");
+    ensure!(replicas.status(0).await?.features == ["durable-revocation", "login"], "mesh is off");
 
     drop(old);
     new.knows(&[("new", "new:7001")]).await?;
-    ensure!(replicas.status(0).await?.features == ["durable-revocation", "login", "mesh"], "in use");
+    ensure!(replicas.status(0).await?.features == ["durable-revocation", "login", "mesh"], "mesh is on");
     let mut late = Broker::start(&replicas, 0, "late", released, &[]).await?;
     let ended = timeout(WITHIN, &mut late.task).await??;
-    ensure!(ended.is_err_and(|error| error.to_string().contains("does not know mesh")), "it is kept out");
+    ensure!(ended.is_err_and(|error| error.to_string().contains("does not know mesh")), "old broker");
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_address_is_host_and_port() -> Result<()> {
+async fn mesh_address_must_be_host_and_port() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     for address in ["7001", "b1:0", &format!("{}:7001", "b".repeat(252))] {
         let identity = replicas.join_broker("b1").await?;

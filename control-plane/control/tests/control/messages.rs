@@ -1,4 +1,4 @@
-//! The replicated log of messages: begun on demand, on every replica, and as lasting as that of credentials.
+//! The message log: bootstrapped on demand, present on every replica, and as durable as the credential log.
 
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ async fn found(replicas: &Replicas, founder: u64) -> Result<()> {
 }
 
 fn group(replica: &Replica) -> Result<Group<MessageLog>> {
-    replica.messages().context("the replica has no log of messages")
+    replica.messages().context("the replica has no message log")
 }
 
 fn client(id: &str) -> Client<'_> {
     Client { tenant: TENANT, device: "pump-7", id }
 }
 
-/// A broker node connects, and a client on it begins a session that is kept.
+/// Returns an entry in which a broker node registers and one of its clients claims a persistent session.
 fn entry(node: u64, id: &str) -> Vec<u8> {
     let process = Process { node, incarnation: [7; 16] };
     let claim = Claim {
@@ -53,7 +53,7 @@ fn entry(node: u64, id: &str) -> Vec<u8> {
     Entry { time: 1, limits, batches }.encode()
 }
 
-/// Through this replica, whoever leads. What is applied twice does no harm.
+/// Proposes the entry through `replica`, which need not be the leader. Retrying it is harmless.
 async fn begin_session(replica: &Replica, node: u64, id: &str) -> Result<()> {
     until("the entry is committed", async || Ok(Some(group(replica)?.propose(entry(node, id)).await?)))
         .await?;
@@ -69,9 +69,9 @@ async fn has_sessions(replica: &Replica, ids: &[&str]) -> Result<()> {
     .await
 }
 
-/// Waits until exactly these vote, and the replica would serve broker nodes.
+/// Waits until the voters are exactly `expected` and the replica is ready to serve broker nodes.
 pub(crate) async fn voters(replica: &Replica, expected: &[u64]) -> Result<Status> {
-    until("the right replicas vote", async || {
+    until("the expected replicas are voters", async || {
         let status = group(replica)?.status();
         let voters = status.members.iter().filter(|member| member.voter).map(|member| member.node);
         let is_complete = voters.eq(expected.iter().copied()) && status.members.len() == expected.len();
@@ -80,14 +80,14 @@ pub(crate) async fn voters(replica: &Replica, expected: &[u64]) -> Result<Status
     .await
 }
 
-/// A replica on threads of its own, which can die at any moment.
+/// A replica on its own runtime, so that it can be killed at any time.
 pub(crate) struct Mortal {
     pub(crate) replica: Replica,
     pub(crate) threads: Runtime,
 }
 
 impl Mortal {
-    /// Starts one that joins the cluster of the first replica.
+    /// Starts a replica that joins the cluster of the first replica.
     pub(crate) async fn join(replicas: &Replicas, n: usize) -> Result<Mortal> {
         let token = replicas.get(0).create_join_token(NodeKind::Replica, Some(1), Duration::from_secs(60));
         let endpoints = vec![replicas.get(0).address().to_string()];
@@ -97,14 +97,14 @@ impl Mortal {
         Ok(Mortal { replica: started??, threads })
     }
 
-    /// Hands nothing over, and says no goodbye.
+    /// Simulates a crash: there is no leadership transfer and no graceful shutdown.
     pub(crate) fn kill(self) {
         self.threads.shutdown_background();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_has_it_from_the_start() -> Result<()> {
+async fn new_cluster_has_a_message_log_by_default() -> Result<()> {
     let as_usual = |config: &mut Config| {
         config.settings = Config::new(config.name.clone(), config.data.clone()).settings;
     };
@@ -115,14 +115,14 @@ async fn a_new_cluster_has_it_from_the_start() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_replicas_vote_and_two_go_on_without_their_leader() -> Result<()> {
+async fn message_log_survives_the_loss_of_its_leader() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let mut others = vec![Mortal::join(&replicas, 1).await?, Mortal::join(&replicas, 2).await?];
     ensure!(replicas.get(0).messages().is_none() && !replicas.get(0).serves_messages());
-    ensure!((0..3).all(|n| !replicas.data(n).join("messages").exists()), "nobody has asked for them");
+    ensure!((0..3).all(|n| !replicas.data(n).join("messages").exists()), "no message log yet");
 
     found(&replicas, 2).await?;
-    let again = found(&replicas, 1).await.err().context("a second log")?.to_string();
+    let again = found(&replicas, 1).await.err().context("a second bootstrap must fail")?.to_string();
     ensure!(again.contains("begun by node `2`"), "{again}");
     for replica in [replicas.get(0), &others[0].replica, &others[1].replica] {
         voters(replica, &[1, 2, 3]).await?;
@@ -130,7 +130,7 @@ async fn three_replicas_vote_and_two_go_on_without_their_leader() -> Result<()> 
     begin_session(replicas.get(0), 11, "before").await?;
     has_sessions(&others[1].replica, &["before"]).await?;
 
-    // The one that began it leads it, unless the machine was too busy.
+    // The replica that bootstrapped the log is its leader, unless high load caused an election.
     let leads =
         |other: &Mortal| group(&other.replica).is_ok_and(|group| group.leadership().borrow().is_leader);
     let leader = others.iter().position(leads).unwrap_or_default();
@@ -145,7 +145,7 @@ async fn three_replicas_vote_and_two_go_on_without_their_leader() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_members_are_those_of_the_cluster_and_a_restart_loses_nothing() -> Result<()> {
+async fn membership_follows_the_cluster_and_a_restart_loses_nothing() -> Result<()> {
     let mut replicas = Replicas::start(2).await?;
     replicas.follower().await?;
     found(&replicas, 1).await?;
@@ -166,13 +166,13 @@ async fn the_members_are_those_of_the_cluster_and_a_restart_loses_nothing() -> R
 
     replicas.stop().await;
     std::fs::remove_dir_all(replicas.data(1).join("messages"))?;
-    let error = Replica::start(replicas.config(1)).await.err().context("it has forgotten its votes")?;
+    let error = Replica::start(replicas.config(1)).await.err().context("lost votes must be fatal")?;
     ensure!(error.exit_code() == 4, "{error}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_ends_when_its_messages_cannot_be_kept() -> Result<()> {
+async fn replica_stops_when_it_cannot_store_messages() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     std::fs::write(replicas.data(0).join("messages"), "no folder")?;
     found(&replicas, 1).await?;

@@ -1,4 +1,4 @@
-//! Policies over gRPC: what they say of a client, what broker nodes look up for them, who may change them, and bad input.
+//! Policies over gRPC: evaluation, attribute lookups by broker nodes, permissions, and invalid input.
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1::certificates_client::CertificatesClient;
@@ -47,7 +47,7 @@ fn asks(device: &str, action: PolicyAction, topic: &str) -> v1::TestPolicyReques
     }
 }
 
-/// A device with a label, a certificate and a password; their fingerprints.
+/// Creates a device with a label, and returns its certificate and password.
 async fn pump(channel: &Channel) -> Result<(v1::Certificate, v1::Password)> {
     let labels = vec![v1::Label { key: "site".into(), value: "north".into() }];
     let device = v1::CreateDeviceRequest { tenant: TENANT.into(), name: "pump".into(), labels };
@@ -78,7 +78,7 @@ async fn pump(channel: &Channel) -> Result<(v1::Certificate, v1::Password)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn brokers_look_up_what_is_known_of_a_client() -> Result<()> {
+async fn brokers_look_up_client_attributes() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let channel = replicas.channel(0)?;
     let (certificate, password) = pump(&channel).await?;
@@ -107,7 +107,7 @@ async fn brokers_look_up_what_is_known_of_a_client() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_is_judged_by_what_is_known_of_it() -> Result<()> {
+async fn policies_are_evaluated_against_client_attributes() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let channel = replicas.channel(0)?;
     pump(&channel).await?;
@@ -183,7 +183,7 @@ async fn policies_are_listed_attached_and_deleted() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_input_is_told_with_field_value_and_remedy() -> Result<()> {
+async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let channel = replicas.channel(0)?;
     pump(&channel).await?;
@@ -249,7 +249,7 @@ async fn bad_input_is_told_with_field_value_and_remedy() -> Result<()> {
     Ok(())
 }
 
-/// What the calls that change policies answer.
+/// Applies, attaches and deletes a policy, and returns the three results.
 async fn changes(channel: Channel, tenant: &str) -> [Result<v1::ChangeResponse, Status>; 3] {
     let mut policies = PoliciesClient::new(channel);
     let name = v1::PolicyName { tenant: tenant.into(), name: "own".into() };
@@ -268,7 +268,7 @@ async fn changes(channel: Channel, tenant: &str) -> [Result<v1::ChangeResponse, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn administrators_change_policies_within_their_reach_and_auditors_ask() -> Result<()> {
+async fn administrators_change_policies_in_their_scope_and_auditors_only_read() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let channel = replicas.channel(0)?;
     pump(&channel).await?;
@@ -296,7 +296,7 @@ async fn administrators_change_policies_within_their_reach_and_auditors_ask() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_status_names_open_tenants() -> Result<()> {
+async fn status_warns_about_tenants_without_policies() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let channel = replicas.channel(0)?;
     let warnings = async || anyhow::Ok(replicas.status(0).await?.warnings.join("\n"));
@@ -320,7 +320,7 @@ async fn the_status_names_open_tenants() -> Result<()> {
         ensure!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{closed:?}: {found}");
     }
     let stranger = policies.test(asks("", PolicyAction::Connect, "")).await?.into_inner();
-    ensure!(!stranger.allowed && !stranger.is_open, "only others have a policy: {stranger:?}");
+    ensure!(!stranger.allowed && !stranger.is_open, "only other clients have a policy: {stranger:?}");
     replicas.stop().await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Three real replicas on loopback: founding, joining, changes through any of them, restart, removal.
+//! Real replicas on loopback: bootstrap, joining, changes through any replica, restart and removal.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -71,7 +71,7 @@ async fn changes_through_any_replica_survive_a_restart() -> Result<()> {
         .await?
         .into_inner();
     ensure!((rehearsal.revision, rehearsal.credentials) == (0, 1), "{rehearsal:?}");
-    ensure!(show(&replicas, 0, &certificate.id).await?.state() == v1::State::Inactive, "only rehearsed");
+    ensure!(show(&replicas, 0, &certificate.id).await?.state() == v1::State::Inactive, "a dry run changes nothing");
     let done = through_follower
         .transition(request(v1::Transition::Suspend, &certificate.id, false))
         .await?
@@ -87,12 +87,12 @@ async fn changes_through_any_replica_survive_a_restart() -> Result<()> {
     let addresses: Vec<_> = (0..3).map(|n| replicas.get(n).address()).collect();
     replicas.stop().await;
     replicas.start_again().await?;
-    ensure!((0..3).map(|n| replicas.get(n).address()).eq(addresses), "drawn ports are kept");
+    ensure!((0..3).map(|n| replicas.get(n).address()).eq(addresses), "ephemeral ports are reused");
     for n in 0..3 {
         let after = (show(&replicas, n, &certificate.id).await?, audit(&replicas, n).await?);
-        ensure!(after == before, "replica {n} forgot something: {after:#?} is not {before:#?}");
+        ensure!(after == before, "replica {n} lost data: expected {before:#?}, got {after:#?}");
     }
-    issue(&replicas, 1, "pump-8").await.context("keys of authorities are kept")?;
+    issue(&replicas, 1, "pump-8").await.context("authority keys must survive a restart")?;
     until("all digests are equal", async || {
         let mut seen = Vec::new();
         for n in 0..3 {
@@ -107,34 +107,34 @@ async fn changes_through_any_replica_survive_a_restart() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joining_needs_a_good_token_and_removal_ends_a_membership() -> Result<()> {
+async fn joining_requires_a_valid_token_and_removal_ends_membership() -> Result<()> {
     let mut replicas = Replicas::start(2).await?;
     replicas.follower().await?;
     let mut cluster = ClusterClient::new(replicas.channel(0)?);
     let token = v1::CreateJoinTokenRequest { kind: v1::NodeKind::Replica.into(), uses: 1, ttl_ms: 60_000 };
     let token = cluster.create_join_token(token).await?.into_inner().token;
     let third = replicas.join(2, token.clone()).await?;
-    until("the third votes", async || {
+    until("the third replica is a voter", async || {
         let status = third.status();
         Ok(status.members.iter().filter(|member| member.voter).count().eq(&3).then_some(()))
     })
     .await?;
-    let again = replicas.join(3, token).await.err().context("a token that is used up")?;
+    let again = replicas.join(3, token).await.err().context("an exhausted token must be rejected")?;
     ensure!(again.to_string().contains("join token"), "{again}");
     let broker =
         replicas.get(0).create_join_token(NodeKind::Broker, None, std::time::Duration::from_secs(9)).await?;
-    let wrong = replicas.join(4, broker).await.err().context("a broker's token")?;
+    let wrong = replicas.join(4, broker).await.err().context("a broker token must be rejected")?;
     ensure!(wrong.to_string().contains("join token"), "{wrong}");
 
     let node = third.status().node;
     cluster.remove_node(v1::RemoveNodeRequest { node }).await?;
-    until("two are left", async || {
+    until("two replicas remain", async || {
         let status = replicas.get(0).status();
         Ok(status.members.iter().all(|member| member.node != node).then_some(()))
     })
     .await?;
     third.shutdown().await;
-    // Its certificate is as good as new, and opens nothing any more.
+    // The removed replica's certificate has not expired, but no longer grants access.
     let read = |name: &str| std::fs::read_to_string(replicas.data(2).join(name));
     let identity = Identity {
         certificates_pem: read("certificate.pem")?,
@@ -151,13 +151,13 @@ async fn joining_needs_a_good_token_and_removal_ends_a_membership() -> Result<()
     refused(raft.call(call).await, Code::Unauthenticated, &["replica-2", "no longer"])?;
     let unknown = v1::RemoveNodeRequest { node: 77 };
     refused(cluster.remove_node(unknown).await, Code::NotFound, &["77"])?;
-    create_authority(&replicas, 1, "after").await.context("two go on")?;
+    create_authority(&replicas, 1, "after").await.context("two replicas must still commit")?;
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_replica_is_a_cluster() -> Result<()> {
+async fn single_replica_forms_a_cluster() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     for name in ["administrator.toml", "key.pem", "key-encryption-key", "cluster-root-key.pem"] {
         let mode = std::fs::metadata(replicas.data(0).join(name))?.permissions().mode();
@@ -174,7 +174,7 @@ async fn one_replica_is_a_cluster() -> Result<()> {
     issue(&replicas, 0, "pump-7").await?;
     replicas.stop().await;
     let renamed = revoq_control::Config { name: "other".into(), ..replicas.config(0) };
-    let error = Replica::start(renamed).await.err().context("another name")?.to_string();
+    let error = Replica::start(renamed).await.err().context("a changed name must be rejected")?.to_string();
     ensure!(error.contains("name = \"other\"") && error.contains("replica-0"), "{error}");
     Ok(())
 }

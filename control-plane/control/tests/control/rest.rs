@@ -1,4 +1,4 @@
-//! The REST API, as curl sees it.
+//! Tests of the REST API, using curl.
 
 mod description;
 mod dry_runs;
@@ -25,7 +25,7 @@ fn on_loopback(config: &mut Config) {
     config.web_listen = "127.0.0.1:0".parse().ok();
 }
 
-/// A program that calls replicas.
+/// A REST client with an API token.
 struct Program<'a> {
     replicas: &'a Replicas,
     token: String,
@@ -45,7 +45,7 @@ impl Program<'_> {
     }
 
     fn curl(&self, n: usize, path: &str) -> Result<Command> {
-        let address = self.replicas.get(n).web_address().context("it serves REST")?;
+        let address = self.replicas.get(n).web_address().context("no REST address")?;
         let mut command = curl(&format!("http://{address}{path}"));
         command.args(["-H", &format!("authorization: Bearer {}", self.token)]);
         Ok(command)
@@ -60,7 +60,7 @@ impl Program<'_> {
         answer(&mut command).await
     }
 
-    /// With an idempotency key.
+    /// Sends a POST request with an idempotency key.
     async fn post(&self, n: usize, path: &str, key: &str, body: &Value) -> Result<(u16, Value)> {
         let mut command = self.curl(n, path)?;
         command.args(["-H", "content-type: application/json", "-d", &body.to_string()]);
@@ -79,14 +79,14 @@ fn curl(url: &str) -> Command {
 }
 
 async fn text(command: &mut Command) -> Result<String> {
-    let done = command.output().await.context("curl runs")?;
+    let done = command.output().await.context("running curl")?;
     ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     Ok(String::from_utf8(done.stdout)?)
 }
 
 async fn answer(command: &mut Command) -> Result<(u16, Value)> {
     let text = text(command).await?;
-    let (body, code) = text.rsplit_once('\n').context("a code behind the answer")?;
+    let (body, code) = text.rsplit_once('\n').context("no status code after the body")?;
     Ok((code.parse()?, serde_json::from_str(body).with_context(|| body.to_owned())?))
 }
 
@@ -98,7 +98,7 @@ async fn create_device(replicas: &Replicas, tenant: &str, name: &str) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_replica_knows_a_token_at_once_and_none_after_it_was_removed() -> Result<()> {
+async fn api_token_works_on_every_replica_immediately_and_until_removed() -> Result<()> {
     let replicas = Replicas::start_with(3, on_loopback).await?;
     for round in 0..5 {
         let name = format!("ci-{round}");
@@ -114,7 +114,7 @@ async fn every_replica_knows_a_token_at_once_and_none_after_it_was_removed() -> 
             .remove(v1::RemoveAdministratorRequest { name })
             .await?;
         for n in 0..3 {
-            until("the token is refused", async || {
+            until("the token is rejected", async || {
                 Ok((program.get(n, "/api/v1/status").await?.0 == 401).then_some(()))
             })
             .await?;
@@ -124,14 +124,14 @@ async fn every_replica_knows_a_token_at_once_and_none_after_it_was_removed() -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_device_is_suspended_and_again_that_changes_nothing() -> Result<()> {
+async fn suspending_a_device_is_idempotent() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     for number in 0..3 {
         create_device(&replicas, TENANT, &format!("pump {number}")).await?;
     }
     let program = Program::create(&replicas, "ci", v1::Role::Operator, "").await?;
     let (_, first) = program.get(0, "/api/v1/devices?limit=2").await?;
-    let cursor = first["next"].as_str().context("there is another page")?;
+    let cursor = first["next"].as_str().context("no next page")?;
     let (_, last) = program.get(0, &format!("/api/v1/devices?limit=2&cursor={cursor}")).await?;
     ensure!(first["items"].as_array().map(Vec::len) == Some(2), "{first}");
     ensure!(last["items"][0]["name"] == "pump 2" && last["next"].is_null(), "{last}");
@@ -157,7 +157,7 @@ async fn a_device_is_suspended_and_again_that_changes_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_may_not_is_told_so_and_the_audit_log_too() -> Result<()> {
+async fn forbidden_requests_return_403_and_are_audited() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     TenantsClient::new(replicas.channel(0)?)
         .create(v1::CreateTenantRequest { name: "acme".to_owned() })
@@ -177,7 +177,7 @@ async fn who_may_not_is_told_so_and_the_audit_log_too() -> Result<()> {
         other.ask(0, "PUT", "/api/v1/devices/pump/state?tenant=default", suspended()).await?;
     ensure!(code == 403, "{refused}");
     for action in ["Devices/Show", "Devices/Create", "Credentials/Transition"] {
-        until("the refusal is in the audit log", async || {
+        until("the rejection is in the audit log", async || {
             let request = v1::ListAuditRequest { page_size: 1_000, ..Default::default() };
             let entries = AuditClient::new(replicas.channel(0)?).list(request).await?.into_inner().entries;
             let is_it = |entry: &v1::AuditEntry| {
@@ -193,7 +193,7 @@ async fn who_may_not_is_told_so_and_the_audit_log_too() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_is_named() -> Result<()> {
+async fn error_responses_identify_the_invalid_input() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     let program = Program::create(&replicas, "ci", v1::Role::Operator, "").await?;
     let (code, problem) = program.get(0, "/api/v1/devices?tenant=ACME%20Ltd").await?;
@@ -236,24 +236,24 @@ async fn what_is_wrong_is_named() -> Result<()> {
     Ok(())
 }
 
-/// Beside the data folder.
+/// Returns certificate and key paths next to the data directory.
 fn files(data: &Path) -> ServerFiles {
     ServerFiles { certificate: data.with_extension("crt"), key: data.with_extension("key") }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_a_certificate_it_is_served_over_tls() -> Result<()> {
+async fn rest_is_served_over_tls_with_a_configured_certificate() -> Result<()> {
     let replicas = Replicas::start_with(1, |config| {
         on_loopback(config);
         let own = rcgen::generate_simple_self_signed(["api.example".to_owned()]).expect("a certificate");
         let files = files(&config.data);
-        std::fs::write(&files.certificate, own.cert.pem()).expect("it is written");
-        std::fs::write(&files.key, own.signing_key.serialize_pem()).expect("it is written");
+        std::fs::write(&files.certificate, own.cert.pem()).expect("written");
+        std::fs::write(&files.key, own.signing_key.serialize_pem()).expect("written");
         config.web_files = Some(files);
     })
     .await?;
     let program = Program::create(&replicas, "ci", v1::Role::Auditor, "").await?;
-    let address = replicas.get(0).web_address().context("it serves REST")?;
+    let address = replicas.get(0).web_address().context("no REST address")?;
     let mut command = curl(&format!("https://api.example:{}/api/v1/tenants", address.port()));
     let resolve = format!("api.example:{}:{}", address.port(), address.ip());
     command.args(["--resolve", &resolve, "-H", &format!("authorization: Bearer {}", program.token)]);

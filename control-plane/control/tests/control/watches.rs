@@ -1,4 +1,4 @@
-//! Watch streams that end at one replica and go on at another.
+//! Watch streams that end on one replica and resume on another.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use tonic::Streaming;
 
 const WITHIN: Duration = Duration::from_secs(20);
 
-/// What a broker has been told.
+/// The snapshots and events that a broker has received.
 #[derive(Debug, Default, PartialEq)]
 struct Told {
     /// Revisions of snapshots.
@@ -32,7 +32,7 @@ struct Told {
 /// A broker that only watches.
 struct Broker {
     identity: Tls,
-    /// Its view stands here.
+    /// The revision of the broker's view.
     revision: u64,
 }
 
@@ -41,15 +41,15 @@ impl Broker {
         Ok(Broker { identity: replicas.join_broker("broker").await?, revision: 0 })
     }
 
-    /// Watches at replica `n` until its view stands at `revision` or later, and goes away.
+    /// Watches replica `n` until the view reaches `revision`, then closes the stream.
     async fn watch(&mut self, replicas: &Replicas, n: usize, revision: u64) -> Result<Told> {
-        // A replica may learn a little later of the node, and that it runs again.
+        // Retry, because the replica may not know yet that the node has joined or restarted.
         let (to_replica, mut stream) =
             until("the stream is opened", async || Ok(Some(self.open(replicas, n).await?))).await?;
         let mut told = Told::default();
         while self.revision < revision {
             let sent = timeout(WITHIN, stream.next()).await.with_context(|| format!("after {told:?}"))?;
-            self.hear(sent.context("the stream goes on")??, &mut told)?;
+            self.hear(sent.context("the stream ended")??, &mut told)?;
             let ack = Message::Ack(Ack { revision: self.revision, cuts: Vec::new() });
             to_replica.send(BrokerMessage { message: Some(ack) }).await?;
         }
@@ -90,7 +90,7 @@ impl Broker {
     }
 }
 
-/// So many changes through replica `n`; their revisions.
+/// Makes `times` changes through replica `n`, and returns their revisions.
 async fn change(replicas: &Replicas, n: usize, times: u64) -> Result<Vec<u64>> {
     let mut client = SettingsClient::new(replicas.channel(n)?);
     let mut revisions = Vec::new();
@@ -113,14 +113,14 @@ async fn a_broker_resumes_by_revision_at_any_replica() -> Result<()> {
     let follower = replicas.follower().await?;
     let mut broker = Broker::join(&replicas).await?;
     let told = broker.watch(&replicas, 0, 1).await?;
-    ensure!(told.snapshots.len() == 1 && told.events.is_empty(), "it has nothing yet: {told:?}");
+    ensure!(told.snapshots.len() == 1 && told.events.is_empty(), "a new broker needs a snapshot: {told:?}");
     for (round, n) in [1, 2, 0, 1].into_iter().enumerate() {
         let changed = change(&replicas, (n + 1) % 3, 5).await?;
         let told = broker.watch(&replicas, n, changed[4]).await?;
-        ensure!(told == events(&changed), "round {round}: {told:?} is not {changed:?}");
+        ensure!(told == events(&changed), "round {round}: expected {changed:?}, got {told:?}");
     }
 
-    // What one replica has not told it the others do, also when that one is gone.
+    // If a replica stops partway through the events, another one sends the rest.
     let changed = change(&replicas, follower, 5).await?;
     let told = broker.watch(&replicas, follower, changed[2]).await?;
     replicas.stop_one(follower).await;
@@ -130,18 +130,18 @@ async fn a_broker_resumes_by_revision_at_any_replica() -> Result<()> {
     let both = [told.events, rest.events].concat();
     ensure!(both == [changed, more].concat() && rest.snapshots.is_empty(), "{both:?}");
 
-    // Replicas that have just started have nothing in memory, and everything on disk.
+    // After a restart, replicas have no changes in memory and must read them from disk.
     replicas.stop().await;
     replicas.start_again().await?;
     let changed = change(&replicas, 0, 3).await?;
     let told = broker.watch(&replicas, 2, changed[2]).await?;
-    ensure!(told == events(&changed), "{told:?} is not {changed:?}");
+    ensure!(told == events(&changed), "expected {changed:?}, got {told:?}");
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_kept_any_more_is_made_up_for_by_a_snapshot() -> Result<()> {
+async fn snapshot_replaces_changes_that_are_no_longer_retained() -> Result<()> {
     let short = |config: &mut Config| {
         config.limits = Limits { changes_kept: 20, changes_in_memory: 10, ..Limits::default() };
     };
@@ -150,13 +150,13 @@ async fn what_is_not_kept_any_more_is_made_up_for_by_a_snapshot() -> Result<()> 
     broker.watch(&replicas, 0, 1).await?;
     let changed = change(&replicas, 0, 15).await?;
     let told = broker.watch(&replicas, 0, changed[14]).await?;
-    ensure!(told == events(&changed), "from disk, then from memory: {told:?} is not {changed:?}");
+    ensure!(told == events(&changed), "from disk, then from memory: expected {changed:?}, got {told:?}");
     let changed = change(&replicas, 0, 40).await?;
     let told = broker.watch(&replicas, 0, changed[39]).await?;
     ensure!(told.events.is_empty() && told.snapshots == [changed[39]], "{told:?}");
     let changed = change(&replicas, 0, 5).await?;
     let told = broker.watch(&replicas, 0, changed[4]).await?;
-    ensure!(told == events(&changed), "{told:?} is not {changed:?}");
+    ensure!(told == events(&changed), "expected {changed:?}, got {told:?}");
     replicas.stop().await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A broker node as far as the replicas see it: commands that are said until they are answered, and what comes back.
+//! A fake broker node for the message log. It resends each command until the leader responds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,9 +22,9 @@ use tonic::transport::Channel;
 
 use crate::support::{Replicas, TENANT, until};
 
-/// For any answer, also when the leader has died.
+/// The timeout for any response, long enough to cover a leader failover.
 const WITHIN: Duration = Duration::from_secs(30);
-/// How often a lease is asked for.
+/// How often a lease is requested.
 const RENEWAL: Duration = Duration::from_millis(200);
 
 /// One process of a broker node.
@@ -33,20 +33,20 @@ pub(crate) struct Broker {
     replicas: Vec<Channel>,
     line: Line,
     stream: Option<(mpsc::Sender<MessagesFrame>, Streaming<MessagesFrame>)>,
-    /// Asked for so far.
+    /// The number of lease requests so far.
     renewals: u64,
-    /// Granted on this stream.
+    /// Whether a lease was granted on the current stream.
     pub(crate) has_lease: bool,
     answers: BTreeMap<u64, (Position, Outcome)>,
-    /// Messages for kept sessions, and wills: their payloads.
+    /// The positions and payloads of messages delivered for persistent sessions.
     pub(crate) messages: Vec<(Position, String)>,
     pub(crate) wills: Vec<String>,
-    /// Topic filters that kept sessions want.
+    /// The topic filters that persistent sessions subscribe to.
     pub(crate) wanted: Vec<String>,
 }
 
 impl Broker {
-    /// A process of the node with this identity.
+    /// Creates a process of the node that the `replicas` channels authenticate as.
     pub(crate) fn new(replicas: Vec<Channel>, incarnation: u8) -> Broker {
         Broker {
             incarnation: [incarnation; 16],
@@ -62,13 +62,13 @@ impl Broker {
         }
     }
 
-    /// A node that joins, with a channel to each replica.
+    /// Joins a new node and creates a channel to each replica.
     pub(crate) async fn join(replicas: &Replicas, count: usize, name: &str) -> Result<Broker> {
         let tls = replicas.join_broker(name).await?;
         Ok(Broker::new(channels(replicas, count, &tls)?, 1))
     }
 
-    /// Opens a stream at whichever replica leads.
+    /// Opens a stream to the leader.
     async fn open(&mut self) -> Result<()> {
         let (incarnation, replicas) = (self.incarnation.to_vec(), self.replicas.clone());
         let stream = until("a replica serves the node", async || {
@@ -94,7 +94,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Says what is to be said, and hears what comes within a moment. A stream that has ended is replaced.
+    /// Sends pending items and waits briefly for one frame. Reopens the stream if it has ended.
     pub(crate) async fn go_on(&mut self) -> Result<()> {
         if self.stream.is_none() {
             self.open().await?;
@@ -105,7 +105,7 @@ impl Broker {
         }
         let Some((sender, frames)) = &mut self.stream else { return Ok(()) };
         while let Some(items) = self.line.take_frame() {
-            // If the stream has ended, that is heard next.
+            // If the stream has ended, the read below detects it.
             let _ = sender.send(MessagesFrame { items: items.into(), ..Default::default() }).await;
         }
         match timeout(RENEWAL, frames.message()).await {
@@ -125,7 +125,7 @@ impl Broker {
             match item {
                 Down::Answer { number, position, outcome } => {
                     if self.line.answered(number) == Heard::First {
-                        ensure!(self.answers.insert(number, (position, outcome)).is_none(), "answered twice");
+                        ensure!(self.answers.insert(number, (position, outcome)).is_none(), "two responses");
                     }
                 }
                 Down::Gap(from) => self.line.resend(from),
@@ -148,25 +148,25 @@ impl Broker {
         Ok(())
     }
 
-    /// Goes on until something holds.
+    /// Polls the stream until `holds` returns `true`.
     pub(crate) async fn until(&mut self, what: &str, holds: impl Fn(&Broker) -> bool) -> Result<()> {
         let end = Instant::now() + WITHIN;
         while !holds(self) {
-            ensure!(Instant::now() < end, "in vain waited until {what}");
+            ensure!(Instant::now() < end, "timed out waiting until {what}");
             self.go_on().await?;
         }
         Ok(())
     }
 
-    /// Gives a command its number.
+    /// Queues a command and returns its number.
     pub(crate) fn say(&mut self, command: &Command<'_>) -> Result<u64> {
-        self.line.command(command).context("there is room")
+        self.line.command(command).context("the command queue is full")
     }
 
-    /// What came of a command.
+    /// Waits for the response to a command.
     pub(crate) async fn answer(&mut self, number: u64) -> Result<(Position, Outcome)> {
-        self.until("the command is answered", |broker| broker.answers.contains_key(&number)).await?;
-        self.answers.get(&number).copied().context("it was answered")
+        self.until("the response arrives", |broker| broker.answers.contains_key(&number)).await?;
+        self.answers.get(&number).copied().context("no response")
     }
 
     pub(crate) async fn ask(&mut self, command: &Command<'_>) -> Result<Outcome> {
@@ -174,15 +174,15 @@ impl Broker {
         Ok(self.answer(number).await?.1)
     }
 
-    /// Connects a client, whose session is kept.
+    /// Connects a client and returns its session.
     pub(crate) async fn claim(&mut self, claim: Claim<'_>) -> Result<Session<'static>> {
         match self.ask(&Command::Claim(claim)).await? {
             Outcome::Claimed { session, claim, .. } => Ok(Session { tenant: TENANT, number: session, claim }),
-            other => bail!("the claim came to {other:?}"),
+            other => bail!("the claim failed: {other:?}"),
         }
     }
 
-    /// Subscribes it with QoS 1.
+    /// Subscribes the session at QoS 1 and returns the position of the queue.
     pub(crate) async fn subscribe(&mut self, session: Session<'_>, filter: &str) -> Result<Position> {
         let options = SubscribeOptions { qos: QoS::AtLeastOnce, ..SubscribeOptions::default() };
         let mut terms = Vec::new();
@@ -190,11 +190,11 @@ impl Broker {
         match self.ask(&Command::Subscribe(Subscribe { session, filter, terms: &terms, group: None })).await?
         {
             Outcome::Subscribed { filter: Some(queue), .. } => Ok(queue),
-            other => bail!("the subscription came to {other:?}"),
+            other => bail!("the subscription failed: {other:?}"),
         }
     }
 
-    /// Publishes a message of a client without a session; the number of the command.
+    /// Publishes a message from a client without a session, and returns the command number.
     pub(crate) fn publish(&mut self, message: &[u8]) -> Result<u64> {
         self.say(&Command::Publish(Publish {
             tenant: TENANT,
@@ -210,7 +210,7 @@ pub(crate) fn channels(replicas: &Replicas, count: usize, tls: &Tls) -> Result<V
     (0..count).map(|n| replicas.channel_as(n, tls)).collect()
 }
 
-/// Of a session that is kept for an hour.
+/// Returns a claim with a session expiry of one hour.
 pub(crate) fn claim<'b>(id: &'b str, fingerprints: &[Fingerprint], will: Option<&'b [u8]>) -> Claim<'b> {
     Claim {
         client: Client { tenant: TENANT, device: "pump", id },
@@ -224,7 +224,7 @@ pub(crate) fn claim<'b>(id: &'b str, fingerprints: &[Fingerprint], will: Option<
     }
 }
 
-/// In the wire form.
+/// Returns a QoS 1 message in wire format.
 pub(crate) fn message(topic: &str, retain: bool, payload: &str) -> Vec<u8> {
     let (topic, payload) = (topic.parse().expect("a topic"), Bytes::copy_from_slice(payload.as_bytes()));
     let properties = PublishProperties::default();
@@ -237,6 +237,6 @@ pub(crate) fn message(topic: &str, retain: bool, payload: &str) -> Vec<u8> {
 
 pub(crate) fn payload(message: &[u8]) -> Result<String> {
     let message = Message::decode(&mut Bytes::copy_from_slice(message), Epoch(0));
-    let message = message.ok().context("what is stored is a message")?;
+    let message = message.ok().context("cannot decode the stored message")?;
     Ok(String::from_utf8_lossy(message.payload()).into_owned())
 }

@@ -1,4 +1,4 @@
-//! Broker nodes at the leader of the messages, over gRPC and mutual TLS.
+//! The message log's leader serving broker nodes, over gRPC and mutual TLS.
 
 mod broker;
 
@@ -20,13 +20,13 @@ use revoq_proto::v1::tenants_client::TenantsClient;
 use tonic::Code;
 use tonic::transport::Channel;
 
-/// The first replica begins the log.
+/// Bootstraps the message log on the first replica.
 async fn found(replicas: &Replicas) -> Result<()> {
     replicas.get(0).commit(Operation::FoundMessages { replica: NodeId(1) }).await?;
-    until("the messages are served", async || Ok(replicas.get(0).serves_messages().then_some(()))).await
+    until("the message log is serving", async || Ok(replicas.get(0).serves_messages().then_some(()))).await
 }
 
-/// Everything that waits for a session, read in pages of ten.
+/// Returns the payloads of all messages queued for a session, read in pages of ten.
 async fn waiting(channel: &Channel, session: Session<'_>, at_least: u64) -> Result<Vec<String>> {
     let (mut messages, mut after) = (Vec::new(), 0);
     while after < at_least {
@@ -38,12 +38,12 @@ async fn waiting(channel: &Channel, session: Session<'_>, at_least: u64) -> Resu
             at_least,
             ..Default::default()
         };
-        // Twice, as two sessions would.
+        // Request the page twice in one call, as two sessions would.
         let request = v1::PagesRequest { pages: vec![request.clone(), request] };
         let pages = MessagesClient::new(channel.clone()).pages(request).await?.into_inner().pages;
-        let [page, same] = pages.try_into().map_err(|pages| anyhow!("{pages:?} are not two"))?;
-        ensure!(page == same, "{page:?}, and then {same:?}");
-        ensure!(page.messages.len() <= 10 && page.until > after, "pages go on");
+        let [page, same] = pages.try_into().map_err(|pages| anyhow!("expected two pages: {pages:?}"))?;
+        ensure!(page == same, "the pages differ: {page:?} and {same:?}");
+        ensure!(page.messages.len() <= 10 && page.until > after, "each page respects the limit and advances");
         messages
             .extend(page.messages.iter().map(|stored| payload(&stored.message)).collect::<Result<Vec<_>>>()?);
         after = page.until;
@@ -52,7 +52,7 @@ async fn waiting(channel: &Channel, session: Session<'_>, at_least: u64) -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_reaches_who_subscribed_and_waits_until_it_is_finished() -> Result<()> {
+async fn message_is_delivered_to_a_subscriber_and_stays_queued() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     let tls = replicas.join_broker("b1").await?;
     let channel = replicas.channel_as(0, &tls)?;
@@ -65,11 +65,11 @@ async fn a_message_reaches_who_subscribed_and_waits_until_it_is_finished() -> Re
     let mut broker = Broker::new(channels(&replicas, 1, &tls)?, 1);
     let session = broker.claim(claim("c", &[], None)).await?;
     let queue = broker.subscribe(session, "a/+").await?;
-    broker.until("it has a lease", |broker| broker.has_lease).await?;
+    broker.until("the lease is granted", |broker| broker.has_lease).await?;
     ensure!(broker.wanted == ["a/+"], "{:?}", broker.wanted);
     let number = broker.publish(&message("a/b", true, "hello"))?;
     let (position, _) = broker.answer(number).await?;
-    broker.until("the message comes", |broker| !broker.messages.is_empty()).await?;
+    broker.until("the message arrives", |broker| !broker.messages.is_empty()).await?;
     ensure!(broker.messages == [(position, "hello".to_owned())], "{:?}", broker.messages);
 
     ensure!(waiting(&channel, session, position.0).await? == ["hello"]);
@@ -83,7 +83,7 @@ async fn a_message_reaches_who_subscribed_and_waits_until_it_is_finished() -> Re
         ..Default::default()
     };
     let resumed = client.resume(resume.clone()).await?.into_inner();
-    let subscription = resumed.subscriptions.first().context("its subscription")?;
+    let subscription = resumed.subscriptions.first().context("no subscription")?;
     ensure!((&*subscription.filter, subscription.queue) == ("a/+", queue.0), "{resumed:?}");
     let other = client.resume(v1::ResumeRequest { client_id: "other".into(), ..resume }).await;
     refused(other, Code::NotFound, &["session", "other"])?;
@@ -98,7 +98,7 @@ async fn a_message_reaches_who_subscribed_and_waits_until_it_is_finished() -> Re
     Ok(())
 }
 
-/// The founder, and two others that can die.
+/// Starts the bootstrap replica, and two more that can be killed.
 async fn three() -> Result<(Replicas, Vec<Mortal>)> {
     let replicas = Replicas::start(1).await?;
     let others = vec![Mortal::join(&replicas, 1).await?, Mortal::join(&replicas, 2).await?];
@@ -108,7 +108,7 @@ async fn three() -> Result<(Replicas, Vec<Mortal>)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_leader_answers_what_a_dead_one_did_not() -> Result<()> {
+async fn next_leader_responds_to_the_commands_of_a_killed_leader() -> Result<()> {
     let (mut replicas, mut others) = three().await?;
     let answered = publish_while_the_leader_dies(&replicas, &mut others).await;
     for Mortal { replica, threads } in others {
@@ -138,7 +138,7 @@ async fn publish_while_the_leader_dies(replicas: &Replicas, others: &mut Vec<Mor
             broker.go_on().await?;
         }
         if n == MESSAGES / 2 {
-            // The one that began the log leads it, unless the machine was too busy.
+            // The replica that bootstrapped the log is its leader, unless high load caused an election.
             let leads = |other: &Mortal| {
                 other.replica.messages().is_some_and(|group| group.leadership().borrow().is_leader)
             };
@@ -150,19 +150,19 @@ async fn publish_while_the_leader_dies(replicas: &Replicas, others: &mut Vec<Mor
     for number in numbers {
         last = broker.answer(number).await?.0.0.max(last);
     }
-    // At whichever replica is left.
-    ensure!(waiting(&channels[0], session, last).await? == payloads, "each once, in order");
+    // Read from the first replica, which is never killed.
+    ensure!(waiting(&channels[0], session, last).await? == payloads, "exactly once, in order");
     Ok(())
 }
 
-/// The session of a client, as the first replica has it.
+/// Returns a client's session as the first replica stores it.
 fn session(replicas: &Replicas, id: &str) -> Result<Option<query::Stored>> {
-    let state = replicas.get(0).messages().context("the log of messages")?.reader()?;
+    let state = replicas.get(0).messages().context("no message log")?.reader()?;
     Ok(query::session(&state, &Client { tenant: TENANT, device: "pump", id })?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_was_on_a_process_that_is_gone_leaves_a_will() -> Result<()> {
+async fn wills_of_a_lost_broker_process_are_published() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     found(&replicas).await?;
     let tls = replicas.join_broker("b1").await?;
@@ -171,20 +171,20 @@ async fn who_was_on_a_process_that_is_gone_leaves_a_will() -> Result<()> {
     broker.claim(claim("kept", &[], None)).await?;
     broker.claim(Claim { expiry_s: 0, ..claim("passing", &[], Some(&will)) }).await?;
     drop(broker);
-    // Another node takes its wills after some seconds; the next process of the same node at once.
+    // Another node receives the wills after a few seconds. A new process of the same node does so at once.
     let mut other = match std::env::var_os("REVOQ_LONG") {
         Some(_) => Broker::new(channels(&replicas, 1, &replicas.join_broker("b2").await?)?, 1),
         None => Broker::new(channels(&replicas, 1, &tls)?, 2),
     };
-    other.until("the will comes", |broker| !broker.wills.is_empty()).await?;
+    other.until("the will arrives", |broker| !broker.wills.is_empty()).await?;
     ensure!(other.wills == ["gone"], "{:?}", other.wills);
-    ensure!(session(&replicas, "passing")?.is_none(), "it ends with its connection");
-    ensure!(session(&replicas, "kept")?.context("it is kept")?.holder.is_none(), "its client is away");
+    ensure!(session(&replicas, "passing")?.is_none(), "the session ends with its connection");
+    ensure!(session(&replicas, "kept")?.context("no session")?.holder.is_none(), "the client is offline");
     replicas.stop().await;
     Ok(())
 }
 
-/// Issues a certificate: its fingerprint, and the name of its authority.
+/// Issues a certificate, and returns its fingerprint and the name of its authority.
 async fn issue(replicas: &Replicas) -> Result<(Fingerprint, String)> {
     let request =
         v1::IssueCertificateRequest { tenant: TENANT.into(), device: "pump".into(), ..Default::default() };
@@ -226,20 +226,20 @@ async fn sessions_end_with_their_credentials() -> Result<()> {
     let authority = v1::AuthorityName { tenant: TENANT.into(), name: authority };
     revoke(&replicas, Selector::Authority(authority), v1::RevocationReason::Unspecified).await?;
     ended("issued").await?;
-    ensure!(session(&replicas, "replaced")?.is_some(), "the device comes back with another certificate");
+    ensure!(session(&replicas, "replaced")?.is_some(), "a superseded certificate keeps its session");
     replicas.stop().await;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_tenant_leaves_nothing() -> Result<()> {
+async fn deleting_a_tenant_removes_all_its_rows() -> Result<()> {
     const GONE: &str = "gone";
     let mut replicas = Replicas::start(1).await?;
     found(&replicas).await?;
     TenantsClient::new(replicas.channel(0)?).create(v1::CreateTenantRequest { name: GONE.into() }).await?;
     let mut broker = Broker::join(&replicas, 1, "b1").await?;
     for tenant in [GONE, TENANT] {
-        // A client without a credential, which no purge names.
+        // An anonymous client, which no purge by credential would match.
         let client = Client { tenant, device: "", id: "c" };
         broker.ask(&Command::Claim(Claim { client, ..claim("c", &[], None) })).await?;
         let message = &message("a", true, "kept");
@@ -253,7 +253,7 @@ async fn a_deleted_tenant_leaves_nothing() -> Result<()> {
             }))
             .await?;
     }
-    let tenants = || anyhow::Ok(query::tenants(&replicas.get(0).messages().context("the log")?.reader()?)?);
+    let tenants = || anyhow::Ok(query::tenants(&replicas.get(0).messages().context("no message log")?.reader()?)?);
     ensure!(tenants()? == [TENANT, GONE], "{:?}", tenants()?);
     let request = v1::TransitionRequest {
         transition: v1::Transition::Delete.into(),
@@ -261,14 +261,14 @@ async fn a_deleted_tenant_leaves_nothing() -> Result<()> {
         ..Default::default()
     };
     CredentialsClient::new(replicas.channel(0)?).transition(request).await?;
-    until("it is forgotten", async || Ok((tenants()? == [TENANT]).then_some(()))).await?;
+    until("the tenant is purged", async || Ok((tenants()? == [TENANT]).then_some(()))).await?;
     replicas.stop().await;
     Ok(())
 }
 
 /// No recent event names these rows, as when a purge outlasts the leader that began it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_purges_what_its_predecessor_left() -> Result<()> {
+async fn new_leader_finishes_the_purges_of_its_predecessor() -> Result<()> {
     let mut replicas = Replicas::start(1).await?;
     found(&replicas).await?;
     let mut broker = Broker::join(&replicas, 1, "b1").await?;

@@ -1,4 +1,4 @@
-//! The API does what its description says, and nothing else: schemathesis asks for everything in it, rightly and wrongly.
+//! Checks the API against its OpenAPI description, with valid and invalid requests from schemathesis.
 
 use std::path::Path;
 
@@ -10,14 +10,14 @@ use tokio::process::Command;
 use super::{Program, on_loopback};
 use crate::support::Replicas;
 
-/// Where `tests/run` puts it.
+/// The path where `tests/run` installs schemathesis.
 const SCHEMATHESIS: &str = "target/python/schemathesis-4.32.5/bin/schemathesis";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_description_holds() -> Result<()> {
+async fn api_conforms_to_its_openapi_description() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let schemathesis = root.join(SCHEMATHESIS);
-    ensure!(schemathesis.is_file(), "{} is not there: run tests/run", schemathesis.display());
+    ensure!(schemathesis.is_file(), "{} is missing: run tests/run", schemathesis.display());
     let replicas = Replicas::start_with(1, on_loopback).await?;
     let program = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     for number in 0..3 {
@@ -30,7 +30,7 @@ async fn the_description_holds() -> Result<()> {
             ensure!(code == 201, "{answer}");
         }
     }
-    let address = replicas.get(0).web_address().context("it serves REST")?;
+    let address = replicas.get(0).web_address().context("no REST address")?;
     let done = Command::new(schemathesis)
         .arg("--config-file")
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/control/rest/schemathesis.toml"))

@@ -1,4 +1,4 @@
-//! No request that asks for a dry run changes anything, however it asks.
+//! A dry run changes nothing, however the request spells the option.
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;

@@ -1,4 +1,4 @@
-//! What is made over REST, and that it is made once.
+//! Creating resources over REST, and idempotency keys.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use super::{Program, answer, curl, on_loopback};
 use crate::support::{Replicas, until};
 
-/// Where an answer has secrets, and nowhere else.
+/// The response fields that can contain a secret.
 const SECRETS: [&str; 3] = ["key_pem", "text", "token"];
 
-/// The secrets in an answer. `token` may also be what is known of one.
+/// Returns the names of the secret fields in a response. `token` is metadata unless it is a string.
 fn secrets(answer: &Value) -> Vec<&str> {
     SECRETS.into_iter().filter(|field| answer[field].is_string()).collect()
 }
@@ -33,10 +33,10 @@ fn foreign_authority() -> Result<String> {
     Ok(parameters.self_signed(&KeyPair::generate()?)?.pem())
 }
 
-/// Where something is made, and of what; what in the answer says which it is, and the secrets that come with it.
+/// A collection path, a request body, a JSON pointer that identifies the result, and its secret fields.
 type Thing = (&'static str, Value, &'static str, &'static [&'static str]);
 
-/// Everything that can be made.
+/// Returns a case for every kind of resource that can be created.
 fn all() -> Result<Vec<Thing>> {
     Ok(vec![
         ("tenants", json!({"name": "acme"}), "/revision", &[]),
@@ -86,7 +86,7 @@ fn all() -> Result<Vec<Thing>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_thing_is_made_once_and_its_secret_is_told_once() -> Result<()> {
+async fn repeated_create_is_idempotent_and_omits_the_secret() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     let program = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     for (number, (of, body, identity, expected)) in all()?.into_iter().enumerate() {
@@ -102,13 +102,13 @@ async fn each_thing_is_made_once_and_its_secret_is_told_once() -> Result<()> {
             ensure!(one.is_some() && one == other, "{path} {same}: {first} {again}");
         }
         let (code, other) = program.post(0, &format!("{path}?tenant=acme"), &key, &body).await?;
-        ensure!(code == 409, "the key of another request: {path}: {code} {other}");
+        ensure!(code == 409, "key reused for a different request: {path}: {code} {other}");
     }
     let (_, audit) = program.get(0, "/api/v1/audit?limit=1000").await?;
     let entries = audit["items"].as_array().context("a list")?;
     let issued = entries.iter().filter(|entry| entry["action"] == "issue" && entry["outcome"] == "ok");
-    ensure!(issued.count() == 2, "a repetition is no change: {audit}");
-    // Another program's key is another one.
+    ensure!(issued.count() == 2, "a repeated request changes nothing: {audit}");
+    // Idempotency keys are scoped to the API client.
     let other = Program::create(&replicas, "other", v1::Role::Operator, "").await?;
     let body = json!({"device": "pump 1", "authority": "factory"});
     let (code, made) = other.post(0, "/api/v1/certificates", "certificates 4", &body).await?;
@@ -117,7 +117,7 @@ async fn each_thing_is_made_once_and_its_secret_is_told_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_is_carried_out_once_whichever_replicas_get_it() -> Result<()> {
+async fn request_sent_to_several_replicas_is_executed_once() -> Result<()> {
     let mut replicas = Replicas::start_with(3, on_loopback).await?;
     let mut made = BTreeSet::new();
     let body = json!({"device": "pump"});
@@ -140,7 +140,7 @@ async fn a_request_is_carried_out_once_whichever_replicas_get_it() -> Result<()>
     let leader = (replicas.follower().await? + 2) % 3;
     replicas.stop_one(leader).await;
     let program = Program { replicas: &replicas, token };
-    let (code, again) = until("another one leads", async || {
+    let (code, again) = until("a new leader is elected", async || {
         let answer = program.post((leader + 1) % 3, "/api/v1/certificates", "round 0", &body).await?;
         Ok(Some(answer).filter(|(code, _)| *code != 503))
     })
@@ -149,11 +149,11 @@ async fn a_request_is_carried_out_once_whichever_replicas_get_it() -> Result<()>
     Ok(())
 }
 
-/// Issues certificates to one device, and asks for each at one replica after the other until there is an answer.
+/// Issues certificates to one device, retrying each request on the replicas in turn until it succeeds.
 async fn issue(addresses: Vec<SocketAddr>, token: String, count: usize) -> Result<()> {
     for number in 0..count {
         let mut at = number;
-        until("it is issued", async || {
+        until("the certificate is issued", async || {
             at += 1;
             let mut command =
                 curl(&format!("http://{}/api/v1/certificates", addresses[at % addresses.len()]));
@@ -172,16 +172,16 @@ async fn issue(addresses: Vec<SocketAddr>, token: String, count: usize) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_made_twice_while_the_leader_goes() -> Result<()> {
+async fn leader_change_creates_no_duplicates() -> Result<()> {
     const COUNT: usize = 60;
     let mut replicas = Replicas::start_with(3, on_loopback).await?;
     let token = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?.token;
-    let addresses = (0..3).map(|n| replicas.get(n).web_address().context("it serves REST"));
+    let addresses = (0..3).map(|n| replicas.get(n).web_address().context("no REST address"));
     let issuing = issue(addresses.collect::<Result<_>>()?, token.clone(), COUNT);
     let leader = (replicas.follower().await? + 2) % 3;
     let stopping = async {
         let program = Program { replicas: &replicas, token: token.clone() };
-        until("some are issued", async || {
+        until("some certificates are issued", async || {
             let (_, device) = program.get(leader, "/api/v1/devices/pump").await?;
             Ok((device["certificates"].as_u64() > Some(10)).then_some(()))
         })
@@ -197,7 +197,7 @@ async fn nothing_is_made_twice_while_the_leader_goes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policies_programs_and_rules_are_changed_and_removed() -> Result<()> {
+async fn policies_api_tokens_and_first_use_rules_can_be_changed_and_removed() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     let program = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let ask = async |method, path: &str, body: Option<Value>| {
@@ -242,18 +242,18 @@ async fn policies_programs_and_rules_are_changed_and_removed() -> Result<()> {
     let programs = ask("GET", "access", None).await?;
     ensure!(programs["items"].as_array().map(Vec::len) == Some(2), "{programs}");
     ask("DELETE", "access/another", None).await?;
-    // The first administrator is a person.
+    // The first administrator has a certificate, not an API token.
     let (_, people) = program.get(0, "/api/v1/administrators").await?;
     let person =
         people["items"].as_array().and_then(|all| all.iter().find(|one| one["shows"] == "certificate"));
-    let name = person.and_then(|person| person["name"].as_str()).context("there is one")?;
+    let name = person.and_then(|person| person["name"].as_str()).context("no such administrator")?;
     let (code, answer) = program.ask(0, "DELETE", &format!("/api/v1/access/{name}"), None).await?;
     ensure!(code == 404, "{answer}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn credentials_are_suspended_by_whatever_names_them() -> Result<()> {
+async fn credentials_can_be_suspended_by_every_selector() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     let program = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let post = async |path: &str, body: Value| {
@@ -276,7 +276,7 @@ async fn credentials_are_suspended_by_whatever_names_them() -> Result<()> {
         (json!({"device": "pump"}), 3),
         (json!({"label": "site=berlin"}), 3),
         (json!({"authority": issued["created_authority"]}), 1),
-        // Of a tenant, tokens are not counted.
+        // The count for a tenant excludes tokens.
         (json!({"tenant": "default"}), 2),
         (json!({"issued_before": {"time": "2126-03-01T12:00:00Z"}}), 1),
         (json!({"password": "pump"}), 1),

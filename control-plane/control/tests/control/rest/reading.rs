@@ -1,4 +1,4 @@
-//! Tags of what is read, and changes that depend on them.
+//! Entity tags and conditional requests.
 
 use anyhow::{Context, Result, ensure};
 use revoq_proto::v1;
@@ -8,7 +8,7 @@ use super::{Program, on_loopback, text};
 use crate::support::Replicas;
 
 impl Program<'_> {
-    /// The tag of an answer, and the code for who has a tag already.
+    /// Sends a GET request with `If-None-Match: known`, and returns the entity tag and the status code.
     async fn tag(&self, path: &str, known: &str) -> Result<(String, String)> {
         let mut command = self.curl(0, path)?;
         command.args(["-D", "-", "-o", "/dev/null", "-H", &format!("if-none-match: {known}")]);
@@ -30,7 +30,7 @@ impl Program<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_the_same_is_not_sent_again() -> Result<()> {
+async fn unchanged_resource_returns_304() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     let program = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let path = "/api/v1/devices";
@@ -45,12 +45,12 @@ async fn what_is_the_same_is_not_sent_again() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_setting_that_somebody_else_has_changed_is_left_alone() -> Result<()> {
+async fn if_match_prevents_lost_updates_of_a_setting() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     let program = Program::create(&replicas, "ci", v1::Role::Administrator, "").await?;
     let path = "/api/v1/settings/lease";
     let (first, _) = program.tag(path, "\"x\"").await?;
-    // Of several at once that have read the same, one wins.
+    // Exactly one of several concurrent updates with the same entity tag succeeds.
     let values = ["2s", "3s", "4s", "6s"];
     let all = values.map(|value| program.set("PUT", &first, Some(value)));
     let codes: Vec<u16> =

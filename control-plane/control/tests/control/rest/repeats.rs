@@ -34,7 +34,7 @@ async fn a_repeated_state_change_names_a_revision_that_covers_the_first() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grpc_refuses_a_repeat_and_names_the_revision() -> Result<()> {
+async fn grpc_rejects_a_repeat_and_reports_the_revision() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     create_device(&replicas, TENANT, "pump").await?;
     let device = Selector::Device(v1::DeviceName { tenant: TENANT.to_owned(), name: "pump".to_owned() });
@@ -45,15 +45,15 @@ async fn grpc_refuses_a_repeat_and_names_the_revision() -> Result<()> {
     };
     let mut client = CredentialsClient::new(replicas.channel(0)?);
     let first = client.transition(request(v1::Transition::Revoke)).await?.into_inner();
-    let again = client.transition(request(v1::Transition::Revoke)).await.err().context("refused")?;
+    let again = client.transition(request(v1::Transition::Revoke)).await.err().context("must fail")?;
     ensure!(again.code() == Code::FailedPrecondition && repeat::revision(&again) >= Some(first.revision));
-    let illegal = client.transition(request(v1::Transition::Reactivate)).await.err().context("refused")?;
+    let illegal = client.transition(request(v1::Transition::Reactivate)).await.err().context("must fail")?;
     ensure!(repeat::revision(&illegal).is_none() && repeat::unchanged(&illegal).is_none(), "{illegal:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_hold_is_warned_about() -> Result<()> {
+async fn certificate_hold_produces_a_warning() -> Result<()> {
     let replicas = Replicas::start_with(1, on_loopback).await?;
     create_device(&replicas, TENANT, "pump").await?;
     let program = Program::create(&replicas, "ci", v1::Role::Operator, "").await?;

@@ -1,4 +1,4 @@
-//! Replicas of a test's own, on loopback ports that the system draws.
+//! A cluster of replicas for one test, on ephemeral loopback ports.
 
 pub(crate) mod process;
 
@@ -22,7 +22,7 @@ use tonic::transport::Channel;
 pub(crate) const TENANT: &str = "default";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Replicas, numbered from 0, and their folders.
+/// In-process replicas, numbered from 0, and their data directories.
 pub(crate) struct Replicas {
     folder: TempDir,
     running: Vec<Option<Replica>>,
@@ -30,12 +30,12 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    /// Founds a cluster and lets the others join.
+    /// Bootstraps a cluster and joins the other replicas to it.
     pub(crate) async fn start(count: usize) -> Result<Replicas> {
         Replicas::start_with(count, |_| {}).await
     }
 
-    /// With what `adjust` makes of their configuration.
+    /// Like `start`, but applies `adjust` to each replica's configuration.
     pub(crate) async fn start_with(count: usize, adjust: fn(&mut Config)) -> Result<Replicas> {
         let mut replicas = Replicas { folder: TempDir::new()?, running: Vec::new(), adjust };
         replicas.running.push(Some(Replica::start(replicas.config(0)).await?));
@@ -45,7 +45,7 @@ impl Replicas {
         Ok(replicas)
     }
 
-    /// One more joins.
+    /// Joins one more replica.
     pub(crate) async fn add(&mut self) -> Result<()> {
         let token = self.get(0).create_join_token(NodeKind::Replica, Some(1), PATIENCE).await?;
         let joined = self.join(self.running.len(), token).await?;
@@ -66,7 +66,7 @@ impl Replicas {
         config.timings.heartbeat = Duration::from_millis(100);
         config.timings.election_min = Duration::from_millis(500);
         config.timings.election_max = Duration::from_millis(1_000);
-        // A test that needs the log of messages begins it itself.
+        // A test that needs the message log bootstraps it explicitly.
         config.settings.retain(|(key, _)| key != "sessions");
         (self.adjust)(&mut config);
         config
@@ -77,7 +77,7 @@ impl Replicas {
     }
 
     pub(crate) fn get(&self, n: usize) -> &Replica {
-        self.running[n].as_ref().expect("the replica runs")
+        self.running[n].as_ref().expect("the replica is running")
     }
 
     pub(crate) async fn stop_one(&mut self, n: usize) {
@@ -86,7 +86,7 @@ impl Replicas {
         }
     }
 
-    /// From its folder.
+    /// Restarts replica `n` from its data directory.
     pub(crate) async fn start_one(&mut self, n: usize) -> Result<()> {
         self.running[n] = Some(Replica::start(self.config(n)).await?);
         Ok(())
@@ -98,7 +98,7 @@ impl Replicas {
         }
     }
 
-    /// All from their folders, at the addresses that they had.
+    /// Restarts all replicas from their data directories, at their previous addresses.
     pub(crate) async fn start_again(&mut self) -> Result<()> {
         for n in 0..self.running.len() {
             self.running[n] = Some(Replica::start(self.config(n)).await?);
@@ -114,7 +114,7 @@ impl Replicas {
         Ok(Bundle::parse(&std::fs::read_to_string(path)?)?)
     }
 
-    /// As the first administrator.
+    /// Returns a channel to replica `n`, authenticated as the first administrator.
     pub(crate) fn channel(&self, n: usize) -> Result<Channel> {
         self.channel_as(n, &Tls::Mutual(self.bundle()?.identity()))
     }
@@ -135,7 +135,7 @@ impl Replicas {
         }))
     }
 
-    /// A broker node that has just joined: its certificate.
+    /// Joins a broker node and returns its TLS identity.
     pub(crate) async fn join_broker(&self, name: &str) -> Result<Tls> {
         let token = self.get(0).create_join_token(NodeKind::Broker, Some(1), PATIENCE).await?;
         let key = KeyPair::generate()?;
@@ -158,9 +158,9 @@ impl Replicas {
         Ok(client.status(v1::ClusterStatusRequest {}).await?.into_inner())
     }
 
-    /// The number (from 0) of a replica that does not lead, once all vote.
+    /// Waits until all replicas are voters, and returns the index of a follower.
     pub(crate) async fn follower(&self) -> Result<usize> {
-        until("one leads and all others follow", async || {
+        until("one replica leads and all others follow", async || {
             let leading = self.running.iter().flatten().position(Replica::is_leader);
             let Some(leading) = leading else { return Ok(None) };
             let status = self.status(leading).await?;
@@ -172,7 +172,7 @@ impl Replicas {
     }
 }
 
-/// An administrator of the whole cluster.
+/// Issues a certificate for a cluster-wide administrator.
 pub(crate) async fn administrator(
     replicas: &Replicas,
     name: &str,
@@ -185,7 +185,7 @@ pub(crate) async fn administrator(
     replicas.identity(&issued.certificates, &issued.private_key)
 }
 
-/// An administrator of one tenant.
+/// Creates an administrator of one tenant, and returns a channel authenticated as that administrator.
 pub(crate) async fn within(replicas: &Replicas, name: &str, tenant: &str) -> Result<Channel> {
     let within = v1::RoleWithin { tenant: tenant.into(), role: v1::Role::Administrator.into() };
     let request =
@@ -194,7 +194,7 @@ pub(crate) async fn within(replicas: &Replicas, name: &str, tenant: &str) -> Res
     replicas.channel_as(0, &replicas.identity(&issued.certificates, &issued.private_key)?)
 }
 
-/// Asks again until there is an answer.
+/// Polls until the closure returns a value. Errors are retried until the timeout.
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -204,22 +204,22 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Op
         }
         if Instant::now() > deadline {
             answer.with_context(|| format!("waiting until {what}"))?;
-            anyhow::bail!("in vain waited until {what}");
+            anyhow::bail!("timed out waiting until {what}");
         }
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// The refusal has this code, and its message names all of these.
+/// Checks that `result` is an error with this code, and that its message contains all of `names`.
 pub(crate) fn refused<T: std::fmt::Debug>(
     result: Result<T, tonic::Status>,
     code: tonic::Code,
     names: &[&str],
 ) -> Result<()> {
-    let status = result.err().context("a refusal was expected")?;
-    ensure!(status.code() == code, "{code:?} was expected: {status:?}");
+    let status = result.err().context("expected an error")?;
+    ensure!(status.code() == code, "expected {code:?}, got {status:?}");
     for name in names {
-        ensure!(status.message().contains(name), "{name:?} is not named: {}", status.message());
+        ensure!(status.message().contains(name), "{name:?} is missing from: {}", status.message());
     }
     Ok(())
 }

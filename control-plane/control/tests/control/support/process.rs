@@ -1,4 +1,4 @@
-//! Replicas as processes of their own, which can be killed and starved.
+//! Replicas in separate processes, which can be killed or given resource limits.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -17,19 +17,19 @@ use tonic::transport::Channel;
 
 use super::until;
 
-/// One replica. It is killed when this is dropped.
+/// A replica process, killed on drop.
 pub(crate) struct Process {
     child: Child,
     log: PathBuf,
 }
 
 impl Process {
-    /// Starts it in `data`. `join`: a token, and whom to join with it.
+    /// Starts a replica with the data directory `data`. `join` is a join token and the address to join.
     pub(crate) fn start(data: &Path, name: &str, join: Option<(&str, &str)>) -> Result<Process> {
         Process::spawn(data, &mut Command::new(env!("CARGO_BIN_EXE_revoq-control")), name, join)
     }
 
-    /// As [`Process::start`], within what `ulimit` of the shell makes of these arguments.
+    /// Like [`ReplicaProcess::start`], but passes `limit` to the shell's `ulimit` first.
     pub(crate) fn start_limited(
         data: &Path,
         name: &str,
@@ -37,7 +37,7 @@ impl Process {
         limit: &str,
     ) -> Result<Process> {
         let mut command = Command::new("sh");
-        // Where a file grows too large, the signal is ignored, and becomes an error of the write.
+        // Ignore SIGXFSZ, so that exceeding the file size limit only fails the write.
         command.args(["-c", &format!("trap '' XFSZ; ulimit {limit}; exec \"$@\""), "sh"]);
         Process::spawn(data, command.arg(env!("CARGO_BIN_EXE_revoq-control")), name, join)
     }
@@ -55,28 +55,28 @@ impl Process {
         Ok(Process { child, log })
     }
 
-    /// What it has said, and those before it in the same folder.
+    /// Returns the output of this process and of earlier ones with the same data directory.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// As kill -9.
+    /// Kills the process with SIGKILL.
     pub(crate) fn kill(mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// Its exit code, once it has ended by itself.
+    /// Waits for the process to exit, and returns its exit code.
     pub(crate) async fn ended(&mut self) -> Result<i32> {
-        let ended = until("it ends by itself", async || Ok(self.child.try_wait()?)).await;
+        let ended = until("the process exits", async || Ok(self.child.try_wait()?)).await;
         ended.with_context(|| self.log())?.code().with_context(|| self.log())
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -103,7 +103,7 @@ impl Processes {
                 )?,
             };
             processes.running.push(Some(process));
-            let address = until("it has an address", async || Ok(address(&data).ok())).await?;
+            let address = until("the replica has an address", async || Ok(address(&data).ok())).await?;
             processes.channels.push(administrator(&processes.data(0), &address)?);
             processes.settled().await?;
         }
@@ -117,28 +117,28 @@ impl Processes {
     async fn token(&self) -> Result<String> {
         let request =
             v1::CreateJoinTokenRequest { kind: v1::NodeKind::Replica.into(), uses: 1, ttl_ms: 60_000 };
-        until("a token is made", async || {
+        until("a join token is created", async || {
             let mut cluster = ClusterClient::new(self.channels[0].clone());
             Ok(Some(cluster.create_join_token(request).await?.into_inner().token))
         })
         .await
     }
 
-    /// Number `n`, which does not run, starts from its folder.
+    /// Restarts the stopped replica `n` from its data directory.
     pub(crate) fn start_again(&mut self, n: usize) -> Result<()> {
         self.running[n] = Some(Process::start(&self.data(n), &format!("replica-{n}"), None)?);
         Ok(())
     }
 
-    /// Kills number `n`, and answers with the others.
+    /// Kills replica `n`.
     pub(crate) fn kill(&mut self, n: usize) -> Result<()> {
-        self.running[n].take().context("it runs")?.kill()
+        self.running[n].take().context("the replica is not running")?.kill()
     }
 
-    /// Waits until one leads and all others that run follow it; the leader's number, from 0.
+    /// Waits until all running replicas agree on a leader, and returns its index.
     pub(crate) async fn settled(&self) -> Result<usize> {
         let running: Vec<_> = (0..self.running.len()).filter(|n| self.running[*n].is_some()).collect();
-        until("one leads and all follow", async || {
+        until("all replicas agree on a leader", async || {
             let (mut leaders, mut complete) = (Vec::new(), false);
             for n in &running {
                 let mut cluster = ClusterClient::new(self.channel(*n));
@@ -159,19 +159,19 @@ impl Processes {
     }
 }
 
-/// Where the replica in `data` is reached, once it is a member.
+/// Returns the address of the replica in `data`. Fails until the replica is a member.
 pub(crate) fn address(data: &Path) -> Result<String> {
     let member: toml::Table = std::fs::read_to_string(data.join("node.toml"))?.parse()?;
-    Ok(member.get("address").and_then(toml::Value::as_str).context("its address")?.to_owned())
+    Ok(member.get("address").and_then(toml::Value::as_str).context("no address")?.to_owned())
 }
 
-/// A channel of the first administrator, whose bundle the founder has in `data`; it connects when it is used.
+/// Returns a lazy channel for the first administrator. `data` is the bootstrap replica's data directory.
 pub(crate) fn administrator(data: &Path, address: &str) -> Result<Channel> {
     let bundle = Bundle::parse(&std::fs::read_to_string(data.join("administrator.toml"))?)?;
     Ok(endpoint(address, &Tls::Mutual(bundle.identity()), Options::default())?.connect_lazy())
 }
 
-/// Makes a change, once.
+/// Changes a setting, without retrying.
 pub(crate) async fn change(channel: Channel) -> Result<()> {
     let set = v1::SetSettingRequest { key: "cut_deadline".into(), value: "2s".into(), before: None };
     SettingsClient::new(channel).set(set).await?;
