@@ -8,17 +8,17 @@ use crate::site::{QOS, STANDARDS, Site, message, message_at};
 use crate::wire::{frame, none, text};
 
 crate::cases!(
-    qos_0_is_not_answered,
+    qos_0_is_not_acknowledged,
     qos_1_is_answered_by_puback,
     qos_2_is_answered_by_pubrec_and_pubcomp,
-    answers_come_in_order,
-    a_qos_2_message_that_comes_again_is_the_same,
+    acknowledgements_are_sent_in_order,
+    a_resent_qos_2_message_is_delivered_once,
     an_identifier_is_free_after_pubcomp,
     an_identifier_is_free_after_puback,
-    a_pubrel_of_nothing,
-    dup_is_not_handed_on,
-    every_subscriber_gets_it_before_the_answer,
-    nobody_wants_it,
+    a_pubrel_with_an_unknown_identifier,
+    dup_is_not_forwarded,
+    an_acknowledged_message_reaches_every_subscriber,
+    no_matching_subscribers_is_reported,
 );
 
 /// Builds a raw QoS 1 or 2 PUBLISH with packet identifier `id`.
@@ -38,7 +38,7 @@ async fn pair(site: &Site, version: Version) -> Result<(String, Raw, Raw)> {
     Ok((topic, subscriber, site.client(version).await?))
 }
 
-async fn qos_0_is_not_answered(site: Site) -> Result<()> {
+async fn qos_0_is_not_acknowledged(site: Site) -> Result<()> {
     for version in STANDARDS {
         let (topic, mut subscriber, mut publisher) = pair(&site, version).await?;
         let bytes = crate::wire::publish(version, &topic, "x");
@@ -58,7 +58,7 @@ async fn qos_1_is_answered_by_puback(site: Site) -> Result<()> {
             publisher.send(publish(version, false, QoS::AtLeastOnce, &topic, id, "x")).await?;
             publisher.expect(ack(0x40, id)).await?;
             let got = subscriber.take("x").await?;
-            ensure!(got.qos == QoS::AtLeastOnce && !got.dup, subscriber.failed("QoS 1 without DUP"));
+            ensure!(got.qos == QoS::AtLeastOnce && !got.dup, subscriber.failed("expected QoS 1, no DUP"));
         }
         publisher.quiet().await?;
         subscriber.quiet().await?;
@@ -76,7 +76,7 @@ async fn qos_2_is_answered_by_pubrec_and_pubcomp(site: Site) -> Result<()> {
             publisher.send(ack(0x62, id)).await?;
             publisher.expect(ack(0x70, id)).await?;
             let got = subscriber.take("x").await?;
-            ensure!(got.qos == QoS::ExactlyOnce && !got.dup, subscriber.failed("QoS 2 without DUP"));
+            ensure!(got.qos == QoS::ExactlyOnce && !got.dup, subscriber.failed("expected QoS 2, no DUP"));
         }
         publisher.quiet().await?;
         subscriber.quiet().await?;
@@ -84,7 +84,7 @@ async fn qos_2_is_answered_by_pubrec_and_pubcomp(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn answers_come_in_order(site: Site) -> Result<()> {
+async fn acknowledgements_are_sent_in_order(site: Site) -> Result<()> {
     for version in STANDARDS {
         let (topic, mut subscriber, mut publisher) = pair(&site, version).await?;
         let qos = |id: u16| if id.is_multiple_of(3) { QoS::AtLeastOnce } else { QoS::ExactlyOnce };
@@ -97,7 +97,7 @@ async fn answers_come_in_order(site: Site) -> Result<()> {
         }
         for id in ids() {
             let got = subscriber.delivery().await?;
-            ensure!(got.payload == id.to_string().as_bytes(), subscriber.failed("in order"));
+            ensure!(got.payload == id.to_string().as_bytes(), subscriber.failed("message out of order"));
         }
         let second: Vec<u16> = ids().filter(|id| qos(*id) == QoS::ExactlyOnce).collect();
         publisher.send(second.iter().flat_map(|id| ack(0x62, *id)).collect::<Vec<u8>>()).await?;
@@ -108,7 +108,7 @@ async fn answers_come_in_order(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_qos_2_message_that_comes_again_is_the_same(site: Site) -> Result<()> {
+async fn a_resent_qos_2_message_is_delivered_once(site: Site) -> Result<()> {
     for version in STANDARDS {
         let (topic, mut subscriber, mut publisher) = pair(&site, version).await?;
         publisher.send(publish(version, false, QoS::ExactlyOnce, &topic, 7, "once")).await?;
@@ -154,7 +154,7 @@ async fn an_identifier_is_free_after_puback(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_pubrel_of_nothing(site: Site) -> Result<()> {
+async fn a_pubrel_with_an_unknown_identifier(site: Site) -> Result<()> {
     let mut old = site.client(Version::V311).await?;
     old.send(ack(0x62, 9)).await?;
     old.expect(ack(0x70, 9)).await?;
@@ -164,20 +164,20 @@ async fn a_pubrel_of_nothing(site: Site) -> Result<()> {
     new.quiet().await
 }
 
-async fn dup_is_not_handed_on(site: Site) -> Result<()> {
+async fn dup_is_not_forwarded(site: Site) -> Result<()> {
     for version in STANDARDS {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let (topic, mut subscriber, mut publisher) = pair(&site, version).await?;
             publisher.publish(Publish { dup: true, ..message_at(&topic, "x", qos) }).await?;
             let got = subscriber.take("x").await?;
-            ensure!(!got.dup && got.qos == qos, subscriber.failed("DUP is the publisher's own"));
+            ensure!(!got.dup && got.qos == qos, subscriber.failed("expected the same QoS without DUP"));
         }
     }
     Ok(())
 }
 
 /// Ownership: an acknowledged message is in every subscriber's session, even if the subscriber reads later.
-async fn every_subscriber_gets_it_before_the_answer(site: Site) -> Result<()> {
+async fn an_acknowledged_message_reaches_every_subscriber(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut subscribers = Vec::new();
     for version in STANDARDS {
@@ -197,7 +197,7 @@ async fn every_subscriber_gets_it_before_the_answer(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn nobody_wants_it(site: Site) -> Result<()> {
+async fn no_matching_subscribers_is_reported(site: Site) -> Result<()> {
     // The `$` prefix keeps the topic from matching `#`, to which a concurrent case subscribes.
     let topic = format!("$x/{}", site.topic("t"));
     let mut publisher = site.client(Version::V5).await?;

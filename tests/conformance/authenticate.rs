@@ -11,14 +11,14 @@ use crate::site::{PASSWORD, Site, USERNAME};
 use crate::wire::publish;
 
 cases!(
-    an_exchange_lets_the_client_in,
-    the_server_refuses_on_the_way,
-    auth_in_an_exchange_has_its_code_and_its_method,
+    a_successful_exchange_accepts_the_client,
+    a_failed_exchange_rejects_the_client,
+    auth_must_have_the_right_code_and_method,
     other_packets_in_an_exchange,
-    a_client_may_go_on_the_way,
-    a_client_authenticates_again,
-    authenticating_again_with_another_method,
-    authenticating_again_without_success,
+    a_client_may_disconnect_during_an_exchange,
+    a_client_can_reauthenticate,
+    reauthentication_must_use_the_same_method,
+    failed_reauthentication_closes_the_connection,
 );
 
 fn right() -> Scram {
@@ -37,18 +37,18 @@ async fn challenged(site: &Site) -> Result<(Raw, Bytes)> {
 async fn let_in(site: &Site) -> Result<Raw> {
     let mut raw = site.bare(Version::V5).await?;
     let ack = scram::log_in(&mut raw, site.connect(Version::V5), &right()).await?;
-    ensure!(ack.reason == ReasonCode::Success, raw.failed("it is let in"));
+    ensure!(ack.reason == ReasonCode::Success, raw.failed("the client was rejected"));
     Ok(raw)
 }
 
-async fn an_exchange_lets_the_client_in(site: Site) -> Result<()> {
+async fn a_successful_exchange_accepts_the_client(site: Site) -> Result<()> {
     // `scram::log_in` checks the method in each AUTH and in CONNACK.
     let mut raw = let_in(&site).await?;
     raw.quiet().await?;
     raw.subscribe_at(&site.topic("a"), QoS::AtLeastOnce).await
 }
 
-async fn the_server_refuses_on_the_way(site: Site) -> Result<()> {
+async fn a_failed_exchange_rejects_the_client(site: Site) -> Result<()> {
     for scram in [Scram::new(USERNAME, "wrong"), Scram::new("nobody", PASSWORD)] {
         let mut raw = site.bare(Version::V5).await?;
         let ack = scram::log_in(&mut raw, site.connect(Version::V5), &scram).await?;
@@ -61,7 +61,7 @@ async fn the_server_refuses_on_the_way(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn auth_in_an_exchange_has_its_code_and_its_method(site: Site) -> Result<()> {
+async fn auth_must_have_the_right_code_and_method(site: Site) -> Result<()> {
     for (reason, method) in [
         (ReasonCode::ReAuthenticate, METHOD),
         (ReasonCode::Success, METHOD),
@@ -89,13 +89,13 @@ async fn other_packets_in_an_exchange(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_client_may_go_on_the_way(site: Site) -> Result<()> {
+async fn a_client_may_disconnect_during_an_exchange(site: Site) -> Result<()> {
     let (mut raw, _) = challenged(&site).await?;
     raw.send([0xE0, 0]).await?;
     raw.ended().await
 }
 
-async fn a_client_authenticates_again(site: Site) -> Result<()> {
+async fn a_client_can_reauthenticate(site: Site) -> Result<()> {
     let mut raw = let_in(&site).await?;
     scram::log_in_again(&mut raw, &right()).await?;
     let scram = right();
@@ -109,13 +109,13 @@ async fn a_client_authenticates_again(site: Site) -> Result<()> {
     raw.quiet().await
 }
 
-async fn authenticating_again_with_another_method(site: Site) -> Result<()> {
+async fn reauthentication_must_use_the_same_method(site: Site) -> Result<()> {
     let mut raw = let_in(&site).await?;
     raw.send_packet(&auth(ReasonCode::ReAuthenticate, "SCRAM-SHA-1", right().first())).await?;
     raw.disconnected(ReasonCode::ProtocolError).await
 }
 
-async fn authenticating_again_without_success(site: Site) -> Result<()> {
+async fn failed_reauthentication_closes_the_connection(site: Site) -> Result<()> {
     for scram in [Scram::new(USERNAME, "wrong"), Scram::new("nobody", PASSWORD)] {
         let mut raw = let_in(&site).await?;
         raw.send_packet(&auth(ReasonCode::ReAuthenticate, METHOD, scram.first())).await?;

@@ -9,17 +9,17 @@ use crate::site::{QOS, RESPONSE_INFORMATION, STANDARDS, Site, VERSIONS};
 use crate::wire::{connect, text};
 
 crate::cases!(
-    its_bytes,
+    the_encoding_of_connack,
     no_session_is_present_with_a_clean_start,
-    no_session_is_present_where_there_is_none,
-    what_the_broker_offers,
-    what_was_not_asked_for,
-    the_limits_that_it_announces_hold,
-    a_text_only_where_it_fits,
-    no_text_without_problem_information,
+    no_session_is_present_for_a_new_client,
+    all_optional_features_are_available,
+    unrequested_properties_are_omitted,
+    the_announced_packet_size_limit_is_exact,
+    a_reason_string_is_sent_only_if_it_fits,
+    no_reason_string_without_problem_information,
 );
 
-async fn its_bytes(site: Site) -> Result<()> {
+async fn the_encoding_of_connack(site: Site) -> Result<()> {
     for version in VERSIONS {
         let id = text(site.id().to_string());
         let mut raw = site.bare(version).await?;
@@ -28,10 +28,10 @@ async fn its_bytes(site: Site) -> Result<()> {
         if version.is_v5() {
             // Flags and reason code follow the Remaining Length.
             let fits = bytes[0] == 0x20 && bytes[1] < 0x80 && bytes.len() == usize::from(bytes[1]) + 2;
-            ensure!(fits && bytes[2..4] == [0, 0], raw.failed("flags and reason are zero"));
-            ensure!(usize::from(bytes[4]) == bytes.len() - 5, raw.failed("properties with their length"));
+            ensure!(fits && bytes[2..4] == [0, 0], raw.failed("expected zero flags and reason code"));
+            ensure!(usize::from(bytes[4]) == bytes.len() - 5, raw.failed("wrong Property Length"));
         } else {
-            ensure!(bytes == [0x20, 2, 0, 0][..], raw.failed("success without a session"));
+            ensure!(bytes == [0x20, 2, 0, 0][..], raw.failed("expected success without a session"));
         }
         // Only PINGRESP follows, so there is exactly one CONNACK.
         raw.quiet().await?;
@@ -50,7 +50,7 @@ async fn no_session_is_present_with_a_clean_start(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn no_session_is_present_where_there_is_none(site: Site) -> Result<()> {
+async fn no_session_is_present_for_a_new_client(site: Site) -> Result<()> {
     for version in STANDARDS {
         let mut connect = site.connect(version);
         connect.clean_start = false;
@@ -60,7 +60,7 @@ async fn no_session_is_present_where_there_is_none(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn what_the_broker_offers(site: Site) -> Result<()> {
+async fn all_optional_features_are_available(site: Site) -> Result<()> {
     let (_client, ack) = site.join(&site.connect(Version::V5)).await?;
     let offer = &ack.properties;
     ensure!(offer.qos_max == QoS::ExactlyOnce && offer.retain_available, "{offer:?}");
@@ -70,7 +70,7 @@ async fn what_the_broker_offers(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn what_was_not_asked_for(site: Site) -> Result<()> {
+async fn unrequested_properties_are_omitted(site: Site) -> Result<()> {
     for asked in [false, true] {
         let mut connect = site.connect(Version::V5);
         connect.properties.request_response_information = asked;
@@ -84,7 +84,7 @@ async fn what_was_not_asked_for(site: Site) -> Result<()> {
 }
 
 /// The broker accepts a packet of exactly the announced maximum size. Other cases cover the other limits.
-async fn the_limits_that_it_announces_hold(site: Site) -> Result<()> {
+async fn the_announced_packet_size_limit_is_exact(site: Site) -> Result<()> {
     let (mut client, ack) = site.join(&site.connect(Version::V5)).await?;
     let largest = ack.properties.packet_size_max.map_or(0, NonZeroU32::get) as usize;
     ensure!(largest > 1024, "{ack:?}");
@@ -106,23 +106,23 @@ async fn told(site: &Site, problem_information: bool, packet_size_max: u32) -> R
     let mut client = site.join(&connect).await?.0;
     client.send([0, 0]).await?;
     let bytes = client.frame().await?.ok_or_else(|| client.failed("DISCONNECT was expected"))?;
-    ensure!(bytes.len() <= packet_size_max as usize, client.failed("larger than the client takes"));
+    ensure!(bytes.len() <= packet_size_max as usize, client.failed("exceeds Maximum Packet Size"));
     ensure!(bytes[0] == 0xE0 && bytes[2] == 0x81, client.failed("DISCONNECT 0x81 was expected"));
     client.ended().await?;
     Ok(bytes.len())
 }
 
-async fn a_text_only_where_it_fits(site: Site) -> Result<()> {
+async fn a_reason_string_is_sent_only_if_it_fits(site: Site) -> Result<()> {
     let whole = told(&site, true, 1_000).await?;
-    ensure!(whole > 10, "no text where there is room: {whole} bytes");
+    ensure!(whole > 10, "the Reason String is missing: {whole} bytes");
     let whole = u32::try_from(whole)?;
-    ensure!(told(&site, true, whole).await? == whole as usize, "it fits exactly");
-    ensure!(told(&site, true, whole - 1).await? < 10, "it does not fit");
+    ensure!(told(&site, true, whole).await? == whole as usize, "a Reason String that fits was omitted");
+    ensure!(told(&site, true, whole - 1).await? < 10, "a Reason String that does not fit was sent");
     Ok(())
 }
 
-async fn no_text_without_problem_information(site: Site) -> Result<()> {
-    ensure!(told(&site, false, 1_000).await? < 10, "a text that the client did not want");
+async fn no_reason_string_without_problem_information(site: Site) -> Result<()> {
+    ensure!(told(&site, false, 1_000).await? < 10, "an unrequested Reason String was sent");
     let mut connect = site.connect(Version::V5);
     connect.properties.request_problem_information = false;
     let mut client = site.join(&connect).await?.0;

@@ -17,20 +17,20 @@ crate::cases!(
     protocol_levels,
     the_reserved_flag,
     will_flags,
-    will_fields_as_the_flags_say,
-    credentials_as_the_flags_say,
+    will_fields_must_match_the_flags,
+    credentials_must_match_the_flags,
     a_password_without_a_user_name,
     the_order_of_the_payload,
     client_identifiers,
     a_client_identifier_that_is_too_long,
     an_empty_client_identifier,
-    an_assigned_client_identifier_is_the_clients,
-    nothing_after_a_refusal,
+    an_assigned_client_identifier_identifies_the_session,
+    packets_after_a_rejected_connect_are_ignored,
     packets_before_connack,
     a_client_identifier_is_taken_over,
-    an_authentication_method,
+    an_unsupported_authentication_method,
     authentication_without_a_method,
-    silence_beyond_the_keepalive,
+    an_idle_client_exceeds_the_keepalive,
     no_keepalive,
 );
 
@@ -108,7 +108,7 @@ async fn will_flags(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn will_fields_as_the_flags_say(site: Site) -> Result<()> {
+async fn will_fields_must_match_the_flags(site: Site) -> Result<()> {
     for version in STANDARDS {
         let (topic, payload) = (text("w"), text("gone"));
         let properties = none(version);
@@ -123,7 +123,7 @@ async fn will_fields_as_the_flags_say(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn credentials_as_the_flags_say(site: Site) -> Result<()> {
+async fn credentials_must_match_the_flags(site: Site) -> Result<()> {
     for version in STANDARDS {
         let (name, password) = (text("name"), text("password"));
         let malformed: &[(u8, &[&[u8]])] =
@@ -219,22 +219,22 @@ async fn an_empty_client_identifier(site: Site) -> Result<()> {
         let mut raw = first(&site, Version::V5, &connect(Version::V5, flags, &[&empty])).await?;
         let Packet::ConnAck(ack) = raw.packet().await? else { return Err(raw.failed("CONNACK expected")) };
         let id = ack.properties.assigned_client_id.context("no assigned client identifier")?;
-        ensure!(!id.is_empty() && !assigned.contains(&id), "{id:?} beside {assigned:?}");
+        ensure!(!id.is_empty() && !assigned.contains(&id), "{id:?} is empty or already in {assigned:?}");
         assigned.push(id);
     }
     Ok(())
 }
 
-async fn an_assigned_client_identifier_is_the_clients(site: Site) -> Result<()> {
+async fn an_assigned_client_identifier_identifies_the_session(site: Site) -> Result<()> {
     let (nameless, ack) = site.join(&Connect::new(Version::V5, ClientId::default())).await?;
     let id = ack.properties.assigned_client_id.context("no assigned client identifier")?;
     let (mut named, ack) = site.join(&Connect::new(Version::V5, id)).await?;
-    ensure!(ack.properties.assigned_client_id.is_none(), "assigned to a client that has one: {ack:?}");
+    ensure!(ack.properties.assigned_client_id.is_none(), "unexpected assigned identifier: {ack:?}");
     nameless.disconnected(ReasonCode::SessionTakenOver).await?;
     named.quiet().await
 }
 
-async fn nothing_after_a_refusal(site: Site) -> Result<()> {
+async fn packets_after_a_rejected_connect_are_ignored(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut watcher = site.subscriber(Version::V5, &topic, QoS::AtMostOnce).await?;
     let method = properties(&[&[&[0x15][..], &text("x")].concat()]);
@@ -267,7 +267,7 @@ async fn packets_before_connack(site: Site) -> Result<()> {
         ];
         let mut raw = first(&site, version, &bytes.concat()).await?;
         let ack = raw.packet().await?;
-        ensure!(matches!(ack, Packet::ConnAck(_)), raw.failed("CONNACK comes first"));
+        ensure!(matches!(ack, Packet::ConnAck(_)), raw.failed("expected CONNACK first"));
         let suback = frame(0x90, &[&[0, 1], none(version), &[0]]);
         raw.expect_all(&[suback, early, vec![0xD0, 0]]).await?;
     }
@@ -284,7 +284,7 @@ async fn a_client_identifier_is_taken_over(site: Site) -> Result<()> {
         connect.will = Some(will(&topic));
         let (first, _) = site.join(&connect).await?;
         let (mut second, ack) = site.join(&Connect::new(new, connect.client_id.clone())).await?;
-        ensure!(!ack.session_present, "a clean start: {ack:?}");
+        ensure!(!ack.session_present, "Session Present is set after a clean start: {ack:?}");
         first.disconnected(ReasonCode::SessionTakenOver).await?;
         watcher.take("gone").await?;
         second.quiet().await?;
@@ -306,7 +306,7 @@ fn will(topic: &str) -> Will {
     }
 }
 
-async fn an_authentication_method(site: Site) -> Result<()> {
+async fn an_unsupported_authentication_method(site: Site) -> Result<()> {
     for data in [None, Some(bytes::Bytes::from_static(b"data"))] {
         let mut connect = site.connect(Version::V5);
         connect.properties.authentication = Some(Authentication { method: "SCRAM-SHA-1".parse()?, data });
@@ -319,7 +319,7 @@ async fn an_authentication_method(site: Site) -> Result<()> {
 
 async fn authentication_without_a_method(site: Site) -> Result<()> {
     let (mut raw, ack) = site.join(&site.connect(Version::V5)).await?;
-    ensure!(ack.properties.authentication.is_none(), "a method that nobody asked for: {ack:?}");
+    ensure!(ack.properties.authentication.is_none(), "unexpected authentication method: {ack:?}");
     raw.quiet().await?;
     for reason in [ReasonCode::Success, ReasonCode::ContinueAuthentication, ReasonCode::ReAuthenticate] {
         let mut raw = site.client(Version::V5).await?;
@@ -331,7 +331,7 @@ async fn authentication_without_a_method(site: Site) -> Result<()> {
     fatal(&site, Version::V5, &[0xF0, 0], ReasonCode::ProtocolError).await
 }
 
-async fn silence_beyond_the_keepalive(site: Site) -> Result<()> {
+async fn an_idle_client_exceeds_the_keepalive(site: Site) -> Result<()> {
     tokio::try_join!(silence(&site, Version::V311), silence(&site, Version::V5)).map(|_| ())
 }
 

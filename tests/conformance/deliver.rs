@@ -12,18 +12,18 @@ use crate::site::{QOS, STANDARDS, Site, message, message_at};
 use crate::wire::{frame, none, text};
 
 crate::cases!(
-    identifiers_are_fresh,
+    in_flight_identifiers_are_unique,
     puback_frees_the_identifier,
     pubrec_is_answered_by_pubrel,
-    a_qos_1_message_that_is_refused,
-    a_qos_2_message_that_is_refused,
-    acknowledgements_of_nothing,
-    acknowledgements_of_another_kind,
-    nothing_is_sent_again_within_a_connection,
+    a_rejected_qos_1_message_is_not_resent,
+    a_rejected_qos_2_message_is_not_resent,
+    acknowledgements_with_an_unknown_identifier,
+    acknowledgements_of_the_wrong_type,
+    nothing_is_resent_within_a_connection,
     messages_stay_in_order,
     messages_between_versions,
-    a_message_to_oneself,
-    a_connection_that_ends_midway,
+    a_client_receives_its_own_message,
+    a_clean_session_discards_in_flight_messages,
 );
 
 /// Returns a subscriber with this Receive Maximum, which MQTT 3.1.1 does not support.
@@ -35,7 +35,7 @@ async fn narrow(site: &Site, version: Version, filter: &str, receive_max: u16) -
     Ok(raw)
 }
 
-async fn identifiers_are_fresh(site: Site) -> Result<()> {
+async fn in_flight_identifiers_are_unique(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut subscriber = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
@@ -46,10 +46,10 @@ async fn identifiers_are_fresh(site: Site) -> Result<()> {
             publisher.publish(message_at(&topic, "x", qos)).await?;
             // A packet identifier of zero would fail to decode.
             let got = subscriber.delivery().await?;
-            ensure!(used.insert(got.packet_id), subscriber.failed("an identifier that is in use"));
+            ensure!(used.insert(got.packet_id), subscriber.failed("the identifier is already in use"));
         }
         publisher.publish(message(&topic, "x")).await?;
-        ensure!(subscriber.delivery().await?.packet_id.is_none(), subscriber.failed("QoS 0 has none"));
+        ensure!(subscriber.delivery().await?.packet_id.is_none(), subscriber.failed("QoS 0 with an id"));
     }
     Ok(())
 }
@@ -63,7 +63,7 @@ async fn puback_frees_the_identifier(site: Site) -> Result<()> {
     }
     for payload in ["1", "2", "3"] {
         let got = subscriber.delivery().await?;
-        ensure!(got.payload == payload.as_bytes(), subscriber.failed("in order, one at a time"));
+        ensure!(got.payload == payload.as_bytes(), subscriber.failed("message out of order"));
         // Until PUBACK, this message uses the whole quota, so no other is sent.
         subscriber.quiet().await?;
         subscriber.acknowledge(&got).await?;
@@ -78,7 +78,7 @@ async fn pubrec_is_answered_by_pubrel(site: Site) -> Result<()> {
         let mut publisher = site.elsewhere().client(version).await?;
         publisher.publish(message_at(&topic, "x", QoS::ExactlyOnce)).await?;
         let got = subscriber.delivery().await?;
-        ensure!(got.qos == QoS::ExactlyOnce && !got.dup, subscriber.failed("QoS 2 without DUP"));
+        ensure!(got.qos == QoS::ExactlyOnce && !got.dup, subscriber.failed("expected QoS 2 without DUP"));
         let id = got.packet_id.map_or(0, PacketId::get).to_be_bytes();
         subscriber.quiet().await?;
         // A repeated PUBREC gets another PUBREL. The PUBLISH is not resent.
@@ -93,11 +93,11 @@ async fn pubrec_is_answered_by_pubrel(site: Site) -> Result<()> {
 }
 
 /// A rejection still acknowledges the message: it frees the quota, and the message is not resent.
-async fn a_qos_1_message_that_is_refused(site: Site) -> Result<()> {
+async fn a_rejected_qos_1_message_is_not_resent(site: Site) -> Result<()> {
     refused(&site, QoS::AtLeastOnce, 0x40).await
 }
 
-async fn a_qos_2_message_that_is_refused(site: Site) -> Result<()> {
+async fn a_rejected_qos_2_message_is_not_resent(site: Site) -> Result<()> {
     refused(&site, QoS::ExactlyOnce, 0x50).await
 }
 
@@ -109,7 +109,7 @@ async fn refused(site: &Site, qos: QoS, ack: u8) -> Result<()> {
         publisher.publish(message_at(&topic, payload, qos)).await?;
     }
     let got = subscriber.delivery().await?;
-    ensure!(got.payload == "refused", subscriber.failed("the first comes first"));
+    ensure!(got.payload == "refused", subscriber.failed("expected the first message"));
     let id = got.packet_id.map_or(0, PacketId::get).to_be_bytes();
     subscriber.send(frame(ack, &[&id, &[0x97]])).await?;
     // No PUBREL in between.
@@ -117,7 +117,7 @@ async fn refused(site: &Site, qos: QoS, ack: u8) -> Result<()> {
     subscriber.quiet().await
 }
 
-async fn acknowledgements_of_nothing(site: Site) -> Result<()> {
+async fn acknowledgements_with_an_unknown_identifier(site: Site) -> Result<()> {
     for version in STANDARDS {
         let mut client = site.client(version).await?;
         client.send(frame(0x40, &[&[0, 9]])).await?;
@@ -132,7 +132,7 @@ async fn acknowledgements_of_nothing(site: Site) -> Result<()> {
 }
 
 /// An acknowledgement of the wrong type for the QoS or stage of the PUBLISH is a protocol error.
-async fn acknowledgements_of_another_kind(site: Site) -> Result<()> {
+async fn acknowledgements_of_the_wrong_type(site: Site) -> Result<()> {
     for version in STANDARDS {
         for (qos, answers) in [(QoS::AtLeastOnce, [0x50, 0x70]), (QoS::ExactlyOnce, [0x40, 0x70])] {
             for answer in answers {
@@ -149,7 +149,7 @@ async fn acknowledgements_of_another_kind(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn nothing_is_sent_again_within_a_connection(site: Site) -> Result<()> {
+async fn nothing_is_resent_within_a_connection(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut subscriber = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
@@ -216,7 +216,7 @@ async fn messages_between_versions(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_message_to_oneself(site: Site) -> Result<()> {
+async fn a_client_receives_its_own_message(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut client = site.subscriber(version, &topic, QoS::AtMostOnce).await?;
@@ -229,7 +229,7 @@ async fn a_message_to_oneself(site: Site) -> Result<()> {
 
 /// The unacknowledged messages of a disconnected client do not affect other clients. After a clean session,
 /// they are not redelivered on the next connection.
-async fn a_connection_that_ends_midway(site: Site) -> Result<()> {
+async fn a_clean_session_discards_in_flight_messages(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let connect = site.connect(version);
@@ -244,7 +244,7 @@ async fn a_connection_that_ends_midway(site: Site) -> Result<()> {
         subscriber.drop_connection().await;
         publisher.quiet().await?;
         let (mut again, ack) = site.join(&connect).await?;
-        ensure!(!ack.session_present, again.failed("nothing was to last"));
+        ensure!(!ack.session_present, again.failed("a clean session was resumed"));
         publisher.publish(message(&topic, "later")).await?;
         again.quiet().await?;
     }

@@ -7,14 +7,14 @@ use crate::site::{STANDARDS, Site, message};
 use crate::wire::{frame, properties, publish, user};
 
 crate::cases!(
-    of_the_client,
-    nothing_after_it_counts,
+    a_client_disconnect_closes_the_connection,
+    packets_after_disconnect_are_ignored,
     a_session_expiry_that_cannot_be_set,
-    nothing_after_the_brokers,
-    a_fault_concerns_nobody_else,
+    the_broker_sends_nothing_after_disconnect,
+    a_malformed_packet_affects_no_other_client,
 );
 
-async fn of_the_client(site: Site) -> Result<()> {
+async fn a_client_disconnect_closes_the_connection(site: Site) -> Result<()> {
     let text = [&[0x1F][..], &crate::wire::text("why")].concat();
     let forms = [
         (Version::V31, vec![0xE0, 0]),
@@ -32,7 +32,7 @@ async fn of_the_client(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn nothing_after_it_counts(site: Site) -> Result<()> {
+async fn packets_after_disconnect_are_ignored(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut watcher = site.subscriber(version, &topic, QoS::AtMostOnce).await?;
@@ -57,7 +57,7 @@ async fn a_session_expiry_that_cannot_be_set(site: Site) -> Result<()> {
 }
 
 /// A client sends a malformed packet while it is receiving messages. DISCONNECT is the last packet it gets.
-async fn nothing_after_the_brokers(site: Site) -> Result<()> {
+async fn the_broker_sends_nothing_after_disconnect(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut client = site.subscriber(Version::V5, &topic, QoS::AtMostOnce).await?;
     let mut publisher = site.client(Version::V5).await?;
@@ -69,8 +69,8 @@ async fn nothing_after_the_brokers(site: Site) -> Result<()> {
         match client.packet().await? {
             Packet::Publish(_) => {}
             Packet::Disconnect(packet) => {
-                ensure!(packet.reason == ReasonCode::MalformedPacket, client.failed("0x81"));
-                ensure!(packet.session_expiry_s.is_none(), client.failed("no session expiry"));
+                ensure!(packet.reason == ReasonCode::MalformedPacket, client.failed("expected 0x81"));
+                ensure!(packet.session_expiry_s.is_none(), client.failed("unexpected session expiry"));
                 break;
             }
             _ => return Err(client.failed("PUBLISH or DISCONNECT was expected")),
@@ -80,7 +80,7 @@ async fn nothing_after_the_brokers(site: Site) -> Result<()> {
     publisher.quiet().await
 }
 
-async fn a_fault_concerns_nobody_else(site: Site) -> Result<()> {
+async fn a_malformed_packet_affects_no_other_client(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut bystander = site.subscriber(version, &topic, QoS::AtMostOnce).await?;

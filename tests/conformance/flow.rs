@@ -17,14 +17,14 @@ crate::cases!(
     the_brokers_receive_maximum,
     older_versions_have_no_receive_maximum,
     the_clients_maximum_packet_size,
-    aliases_of_a_client,
-    aliases_that_are_not_set,
+    inbound_topic_aliases,
+    undefined_topic_aliases,
     aliases_end_with_the_connection,
-    aliases_of_the_broker,
-    an_expiry_interval_is_handed_on,
-    an_expiry_interval_counts_the_time_in_the_broker,
+    outbound_topic_aliases,
+    the_expiry_interval_is_forwarded,
+    the_expiry_interval_is_reduced_by_the_time_queued,
     a_message_that_expires_before_it_is_sent,
-    an_exchange_goes_on_beyond_the_expiry,
+    an_in_flight_exchange_outlives_the_expiry,
 );
 
 const V5: Version = Version::V5;
@@ -69,7 +69,7 @@ async fn the_brokers_receive_maximum(site: Site) -> Result<()> {
     for qos in [1, 2] {
         let (mut client, ack) = site.join(&site.connect(V5)).await?;
         let quota = ack.properties.receive_max.map_or(u16::MAX, NonZeroU16::get);
-        ensure!(quota < 4096, "the test is made for a small one: {quota}");
+        ensure!(quota < 4096, "Receive Maximum {quota} is too large for this test");
         let publish = |id: u16| frame(0x30 | qos << 1, &[&text("nobody"), &id.to_be_bytes(), &[0], b"x"]);
         if qos == 1 {
             // Each is acknowledged on arrival, so any number can be sent one at a time.
@@ -137,10 +137,10 @@ fn aliased(topic: &str, payload: &str, alias: u16) -> Publish {
     Publish { topic, properties, ..message("unused", payload) }
 }
 
-async fn aliases_of_a_client(site: Site) -> Result<()> {
+async fn inbound_topic_aliases(site: Site) -> Result<()> {
     let (mut publisher, ack) = site.elsewhere().join(&site.connect(V5)).await?;
     let maximum = ack.properties.topic_alias_max;
-    ensure!(maximum > 0, "no alias is accepted: {ack:?}");
+    ensure!(maximum > 0, "the broker accepts no aliases: {ack:?}");
     let (one, two) = (site.topic("one"), site.topic("two"));
     let mut subscriber = site.subscriber(V5, &one, QoS::ExactlyOnce).await?;
     subscriber.subscribe_at(&two, QoS::ExactlyOnce).await?;
@@ -149,24 +149,24 @@ async fn aliases_of_a_client(site: Site) -> Result<()> {
         let got = subscriber.take("named").await?;
         ensure!(
             got.topic.as_str() == one && got.properties.topic_alias.is_none(),
-            subscriber.failed("no alias")
+            subscriber.failed("expected the topic without an alias")
         );
         publisher.publish(aliased("", "by alias", alias)).await?;
-        ensure!(subscriber.take("by alias").await?.topic.as_str() == one, subscriber.failed("its topic"));
+        ensure!(subscriber.take("by alias").await?.topic.as_str() == one, subscriber.failed("wrong topic"));
     }
     // Remap the alias to another topic. The mapping applies at every QoS.
     publisher.publish(Publish { qos: QoS::AtLeastOnce, ..aliased(&two, "moved", 1) }).await?;
     subscriber.take("moved").await?;
     publisher.publish(Publish { qos: QoS::ExactlyOnce, ..aliased("", "there", 1) }).await?;
-    ensure!(subscriber.take("there").await?.topic.as_str() == two, subscriber.failed("the new topic"));
+    ensure!(subscriber.take("there").await?.topic.as_str() == two, subscriber.failed("not remapped"));
     publisher.publish(aliased("", "here", maximum)).await?;
-    ensure!(subscriber.take("here").await?.topic.as_str() == one, subscriber.failed("the others stay"));
+    ensure!(subscriber.take("here").await?.topic.as_str() == one, subscriber.failed("wrong topic"));
     let beyond = aliased(&one, "x", maximum + 1);
     publisher.send_packet(&Packet::Publish(beyond)).await?;
     publisher.disconnected(ReasonCode::TopicAliasInvalid).await
 }
 
-async fn aliases_that_are_not_set(site: Site) -> Result<()> {
+async fn undefined_topic_aliases(site: Site) -> Result<()> {
     let nameless = |alias: u8| frame(0x30, &[&text(""), &properties(&[&[0x23, 0, alias]]), b"x"]);
     fatal(&site, V5, &nameless(1), ReasonCode::ProtocolError).await?;
     fatal(&site, V5, &nameless(0), ReasonCode::TopicAliasInvalid).await
@@ -183,7 +183,7 @@ async fn aliases_end_with_the_connection(site: Site) -> Result<()> {
 
 /// The broker uses no alias above the client's maximum, and none without a maximum. Each alias maps to the
 /// topic that it was first sent with.
-async fn aliases_of_the_broker(site: Site) -> Result<()> {
+async fn outbound_topic_aliases(site: Site) -> Result<()> {
     for maximum in [0, 1, 3, 10] {
         let topic = site.topic("t");
         let mut connect = site.connect(V5);
@@ -202,7 +202,7 @@ async fn aliases_of_the_broker(site: Site) -> Result<()> {
                 known.insert(alias, got.topic.clone());
             }
             let meant = if got.topic.is_empty() { known.get(&alias) } else { Some(&got.topic) };
-            ensure!(meant.is_some_and(|meant| meant.as_str() == name), subscriber.failed("its topic"));
+            ensure!(meant.is_some_and(|meant| meant.as_str() == name), subscriber.failed("wrong topic"));
         }
     }
     Ok(())
@@ -213,24 +213,24 @@ fn expiring(topic: &str, payload: &str, qos: QoS, expiry_s: u32) -> Publish {
     Publish { properties, ..message_at(topic, payload, qos) }
 }
 
-async fn an_expiry_interval_is_handed_on(site: Site) -> Result<()> {
+async fn the_expiry_interval_is_forwarded(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut subscriber = site.subscriber(V5, &topic, QoS::ExactlyOnce).await?;
     let mut publisher = site.elsewhere().client(V5).await?;
     for expiry_s in [1000, u32::MAX] {
         publisher.publish(expiring(&topic, "x", QoS::AtLeastOnce, expiry_s)).await?;
-        let left = subscriber.take("x").await?.properties.expiry_s.context("it expires")?;
-        ensure!((expiry_s - 5..=expiry_s).contains(&left), subscriber.failed("what is left of the interval"));
+        let left = subscriber.take("x").await?.properties.expiry_s.context("no expiry")?;
+        ensure!((expiry_s - 5..=expiry_s).contains(&left), subscriber.failed("wrong remaining expiry"));
     }
     publisher.publish(message(&topic, "y")).await?;
     ensure!(
         subscriber.take("y").await?.properties.expiry_s.is_none(),
-        subscriber.failed("this never expires")
+        subscriber.failed("unexpected Message Expiry Interval")
     );
     Ok(())
 }
 
-async fn an_expiry_interval_counts_the_time_in_the_broker(site: Site) -> Result<()> {
+async fn the_expiry_interval_is_reduced_by_the_time_queued(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut subscriber = narrow(&site, &topic, 1).await?;
     let mut publisher = site.elsewhere().client(V5).await?;
@@ -239,8 +239,8 @@ async fn an_expiry_interval_counts_the_time_in_the_broker(site: Site) -> Result<
     let first = subscriber.delivery().await?;
     tokio::time::sleep(Duration::from_millis(2_200)).await;
     subscriber.acknowledge(&first).await?;
-    let left = subscriber.take("second").await?.properties.expiry_s.context("it expires")?;
-    ensure!((80..=98).contains(&left), subscriber.failed("two seconds have passed"));
+    let left = subscriber.take("second").await?.properties.expiry_s.context("no expiry")?;
+    ensure!((80..=98).contains(&left), subscriber.failed("expected the expiry to be reduced by 2 s"));
     Ok(())
 }
 
@@ -262,7 +262,7 @@ async fn a_message_that_expires_before_it_is_sent(site: Site) -> Result<()> {
 }
 
 /// Once PUBLISH has been sent, expiry does not abort the exchange in either direction.
-async fn an_exchange_goes_on_beyond_the_expiry(site: Site) -> Result<()> {
+async fn an_in_flight_exchange_outlives_the_expiry(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut subscriber = site.subscriber(V5, &topic, QoS::ExactlyOnce).await?;
     let mut publisher = site.elsewhere().client(V5).await?;

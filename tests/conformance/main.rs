@@ -141,7 +141,7 @@ async fn across_nodes() -> Result<()> {
 
 /// Tests sessions, retained messages and wills with every connection, including reconnects, on the next node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wandering_from_node_to_node() -> Result<()> {
+async fn each_connection_on_the_next_node() -> Result<()> {
     let kept = [durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES];
     let cases = [&kept[..], &[retain::CASES, will::CASES]].concat().concat();
     run_at(3, ListenerKind::Tcp, &[&cases], Site::wandering).await
@@ -149,7 +149,7 @@ async fn wandering_from_node_to_node() -> Result<()> {
 
 /// Tests persistent sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn durable_sessions() -> Result<()> {
+async fn persistent_sessions() -> Result<()> {
     run(ListenerKind::Tcp, &[durable::messages::CASES, durable::sessions::CASES, durable::wills::CASES]).await
 }
 
@@ -190,7 +190,7 @@ async fn run_at(
             let result = tokio::spawn(tokio::time::timeout(CASE_WITHIN, (case.run)(site))).await;
             let result = match result {
                 Ok(Ok(result)) => result,
-                Ok(Err(_)) => Err(anyhow::anyhow!("not done within {CASE_WITHIN:?}")),
+                Ok(Err(_)) => Err(anyhow::anyhow!("timed out after {CASE_WITHIN:?}")),
                 Err(panic) => Err(panic.into()),
             };
             Ran { name, took: start.elapsed(), result }
@@ -202,7 +202,7 @@ async fn run_at(
 fn report(transport: ListenerKind, mut ran: Vec<Ran>) -> Result<()> {
     ran.sort_by_key(|ran| ran.name);
     if ran.is_empty() {
-        bail!("no case has such a name");
+        bail!("no case matches REVOQ_CASES");
     }
     for ran in &ran {
         let word = if ran.result.is_ok() { "ok" } else { "FAILED" };

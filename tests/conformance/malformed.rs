@@ -11,7 +11,7 @@ crate::cases!(
     reserved_flags_of_the_fixed_header,
     packets_that_only_servers_send,
     a_remaining_length_of_five_bytes,
-    packets_that_end_too_early_or_too_late,
+    truncated_packets_and_trailing_bytes,
     packet_identifier_zero,
     strings_that_are_not_utf8,
     strings_with_a_null_character,
@@ -23,7 +23,7 @@ crate::cases!(
     misplaced_wildcards,
     requests_without_a_filter,
     subscription_options_that_are_reserved,
-    packets_in_pieces_and_together,
+    split_and_coalesced_packets,
     a_packet_that_is_too_large,
 );
 
@@ -111,7 +111,7 @@ async fn a_remaining_length_of_five_bytes(site: Site) -> Result<()> {
     fatal_in_both(&site, bytes, ReasonCode::MalformedPacket).await
 }
 
-async fn packets_that_end_too_early_or_too_late(site: Site) -> Result<()> {
+async fn truncated_packets_and_trailing_bytes(site: Site) -> Result<()> {
     for version in STANDARDS {
         for bytes in [
             // Fields that extend past the end of the packet: a topic, an identifier, a filter.
@@ -265,7 +265,7 @@ async fn subscription_options_that_are_reserved(site: Site) -> Result<()> {
 }
 
 /// The transport is a byte stream, so only the length fields determine packet boundaries.
-async fn packets_in_pieces_and_together(site: Site) -> Result<()> {
+async fn split_and_coalesced_packets(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let id = site.id().to_string();

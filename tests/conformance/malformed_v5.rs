@@ -8,17 +8,17 @@ use crate::site::Site;
 use crate::wire::{connect_as, frame, properties, text, user, varint};
 
 crate::cases!(
-    lengths_that_are_longer_than_needed,
+    non_minimal_variable_byte_integers,
     properties_that_the_packet_may_not_carry,
-    properties_given_twice,
+    duplicate_properties,
     values_out_of_range,
     user_properties_that_are_not_utf8,
-    texts_of_a_message_that_are_not_utf8,
+    string_properties_that_are_not_utf8,
     wildcards_in_a_response_topic,
-    properties_that_reach_beyond_the_packet,
+    properties_that_overrun_the_packet,
     reason_codes_that_the_packet_may_not_carry,
     a_subscription_identifier_from_a_client,
-    connect_properties_that_are_wrong,
+    invalid_connect_properties,
 );
 
 const MALFORMED: ReasonCode = ReasonCode::MalformedPacket;
@@ -29,7 +29,7 @@ async fn publish_with(site: &Site, list: &[&[u8]], reason: ReasonCode) -> Result
     fatal(site, Version::V5, &bytes, reason).await.with_context(|| format!("properties {list:02x?}"))
 }
 
-async fn lengths_that_are_longer_than_needed(site: Site) -> Result<()> {
+async fn non_minimal_variable_byte_integers(site: Site) -> Result<()> {
     // PINGREQ with a length of 0 in two bytes; PUBLISH with a Property Length of 0 in two bytes.
     fatal(&site, Version::V5, &[0xC0, 0x80, 0x00], MALFORMED).await?;
     fatal(&site, Version::V5, &frame(0x30, &[&text("a"), &[0x80, 0x00]]), MALFORMED).await?;
@@ -55,7 +55,7 @@ async fn properties_that_the_packet_may_not_carry(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn properties_given_twice(site: Site) -> Result<()> {
+async fn duplicate_properties(site: Site) -> Result<()> {
     let twice: &[&[u8]] = &[&[0x01, 0], &[0x02, 0, 0, 0, 9], &[0x23, 0, 1]];
     for one in twice {
         publish_with(&site, &[one, one], PROTOCOL_ERROR).await?;
@@ -95,7 +95,7 @@ async fn user_properties_that_are_not_utf8(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn texts_of_a_message_that_are_not_utf8(site: Site) -> Result<()> {
+async fn string_properties_that_are_not_utf8(site: Site) -> Result<()> {
     for id in [0x03, 0x08] {
         publish_with(&site, &[&[&[id][..], &text(b"a\xFF")].concat()], MALFORMED).await?;
         publish_with(&site, &[&[&[id][..], &text(b"a\0")].concat()], MALFORMED).await?;
@@ -111,7 +111,7 @@ async fn wildcards_in_a_response_topic(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn properties_that_reach_beyond_the_packet(site: Site) -> Result<()> {
+async fn properties_that_overrun_the_packet(site: Site) -> Result<()> {
     let bytes = frame(0x30, &[&text("a"), &varint(20), &[0x01, 0]]);
     fatal(&site, Version::V5, &bytes, MALFORMED).await?;
     // A property that extends past the Property Length.
@@ -139,7 +139,7 @@ async fn a_subscription_identifier_from_a_client(site: Site) -> Result<()> {
     publish_with(&site, &[&[0x0B, 1]], PROTOCOL_ERROR).await
 }
 
-async fn connect_properties_that_are_wrong(site: Site) -> Result<()> {
+async fn invalid_connect_properties(site: Site) -> Result<()> {
     let method = [&[0x15][..], &text("x")].concat();
     let wrong: &[(&[&[u8]], ReasonCode)] = &[
         // Zero for Receive Maximum and Maximum Packet Size; 2 for the two flags.

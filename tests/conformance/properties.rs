@@ -7,12 +7,12 @@ use crate::site::{QOS, Site};
 use crate::wire::{frame, none, properties, text, user};
 
 crate::cases!(
-    every_property_is_handed_on,
+    every_property_is_forwarded,
     user_properties_keep_their_order,
-    a_payload_format_is_handed_on,
+    the_payload_format_is_forwarded,
     a_request_and_its_response,
-    user_properties_of_requests,
-    older_subscribers_get_none,
+    user_properties_are_accepted_in_client_packets,
+    mqtt_3_subscribers_get_no_properties,
 );
 
 const V5: Version = Version::V5;
@@ -39,7 +39,7 @@ async fn unaltered(site: &Site, list: &[&[u8]], payload: &[u8]) -> Result<()> {
     Ok(())
 }
 
-async fn every_property_is_handed_on(site: Site) -> Result<()> {
+async fn every_property_is_forwarded(site: Site) -> Result<()> {
     let list = [
         vec![0x01, 1],
         one(0x08, "answers/here"),
@@ -58,7 +58,7 @@ async fn user_properties_keep_their_order(site: Site) -> Result<()> {
     unaltered(&site, &list.each_ref().map(Vec::as_slice), b"x").await
 }
 
-async fn a_payload_format_is_handed_on(site: Site) -> Result<()> {
+async fn the_payload_format_is_forwarded(site: Site) -> Result<()> {
     for format in [0, 1] {
         unaltered(&site, &[&[0x01, format]], b"text").await?;
     }
@@ -73,14 +73,14 @@ async fn a_request_and_its_response(site: Site) -> Result<()> {
     requester.send(frame(0x30, &[&text(&requests), &list, b"question"])).await?;
     let request = responder.take("question").await?;
     let answer_to = request.properties.forwarded.response_topic();
-    ensure!(answer_to.is_some_and(|topic| topic.as_str() == answers), responder.failed("the response topic"));
+    ensure!(answer_to.is_some_and(|topic| topic.as_str() == answers), responder.failed("bad response topic"));
     let bytes = frame(0x30, &[&text(&answers), &properties(&[&one(0x09, "17")]), b"answer"]);
     responder.send(&bytes).await?;
     requester.expect(&bytes).await
 }
 
 /// User Properties are allowed in every packet with properties, even if the broker ignores them.
-async fn user_properties_of_requests(site: Site) -> Result<()> {
+async fn user_properties_are_accepted_in_client_packets(site: Site) -> Result<()> {
     let (id, topic) = (text(site.id().to_string()), site.topic("t"));
     let users = properties(&[&user("a", "1"), &user("a", "1")]);
     let mut client = site.bare(V5).await?;
@@ -103,7 +103,7 @@ async fn user_properties_of_requests(site: Site) -> Result<()> {
     client.ended().await
 }
 
-async fn older_subscribers_get_none(site: Site) -> Result<()> {
+async fn mqtt_3_subscribers_get_no_properties(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut subscriber = site.subscriber(Version::V311, &topic, QoS::AtMostOnce).await?;
     let mut publisher = site.elsewhere().client(V5).await?;

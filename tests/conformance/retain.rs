@@ -13,20 +13,20 @@ use crate::wire::{frame, none, properties, text, user};
 
 crate::cases!(
     the_last_message_of_each_topic,
-    the_qos_is_kept,
-    a_message_of_qos_0_replaces,
-    an_empty_message_removes,
+    the_qos_is_stored,
+    a_qos_0_message_replaces_the_retained_one,
+    an_empty_message_clears_the_retained_one,
     a_message_without_retain_changes_nothing,
-    it_outlives_its_publisher,
+    a_retained_message_outlives_its_publisher,
     an_established_subscription_sees_no_flag,
     retain_as_published,
     retain_handling_send,
     retain_handling_send_if_new,
     retain_handling_do_not_send,
-    subscribing_again_sends_again,
-    no_shared_subscription_gets_any,
-    what_is_retained_is_as_it_was,
-    it_expires,
+    resubscribing_resends_retained_messages,
+    shared_subscriptions_get_no_retained_messages,
+    properties_are_retained_unchanged,
+    a_retained_message_expires,
 );
 
 fn retained(topic: &str, payload: &str) -> Publish {
@@ -46,7 +46,7 @@ fn options(retain_handling: RetainHandling) -> SubscribeOptions {
 /// Takes the next message and checks that its RETAIN flag is set.
 async fn take_retained(subscriber: &mut Raw, payload: &str) -> Result<Publish> {
     let got = subscriber.take(payload).await?;
-    ensure!(got.retain && !got.dup, subscriber.failed("RETAIN, and no DUP"));
+    ensure!(got.retain && !got.dup, subscriber.failed("expected RETAIN without DUP"));
     Ok(got)
 }
 
@@ -79,7 +79,7 @@ async fn the_last_message_of_each_topic(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn the_qos_is_kept(site: Site) -> Result<()> {
+async fn the_qos_is_stored(site: Site) -> Result<()> {
     for version in STANDARDS {
         for kept in QOS {
             let topic = site.topic("t");
@@ -95,7 +95,7 @@ async fn the_qos_is_kept(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_message_of_qos_0_replaces(site: Site) -> Result<()> {
+async fn a_qos_0_message_replaces_the_retained_one(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut publisher = publisher_of(&site, version, &topic, "old").await?;
@@ -107,7 +107,7 @@ async fn a_message_of_qos_0_replaces(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn an_empty_message_removes(site: Site) -> Result<()> {
+async fn an_empty_message_clears_the_retained_one(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut publisher = publisher_of(&site, version, &topic, "x").await?;
@@ -116,7 +116,7 @@ async fn an_empty_message_removes(site: Site) -> Result<()> {
         publisher.publish(retained(&topic, "")).await?;
         // Existing subscribers receive the empty message like any other.
         let got = early.take("").await?;
-        ensure!(!got.retain, early.failed("no flag for an established subscription"));
+        ensure!(!got.retain, early.failed("RETAIN on an established subscription"));
         let mut late = site.subscriber(version, &topic, QoS::AtLeastOnce).await?;
         late.quiet().await?;
         // Without a retained message, an empty message removes nothing and is not stored.
@@ -144,7 +144,7 @@ async fn a_message_without_retain_changes_nothing(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn it_outlives_its_publisher(site: Site) -> Result<()> {
+async fn a_retained_message_outlives_its_publisher(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut publisher = publisher_of(&site, version, &topic, "x").await?;
@@ -177,7 +177,7 @@ async fn retain_as_published(site: Site) -> Result<()> {
         for retain in [true, false] {
             publisher.publish(Publish { retain, ..message(&topic, "x") }).await?;
             let got = subscriber.take("x").await?;
-            ensure!(got.retain == (keep && retain), subscriber.failed("RETAIN as published"));
+            ensure!(got.retain == (keep && retain), subscriber.failed("wrong RETAIN flag"));
         }
         // A retained message that is sent on subscribe always has the flag set.
         let mut late = site.client(Version::V5).await?;
@@ -222,11 +222,11 @@ async fn retain_handling_do_not_send(site: Site) -> Result<()> {
         subscriber.quiet().await?;
     }
     publisher.publish(retained(&topic, "new")).await?;
-    ensure!(!subscriber.take("new").await?.retain, subscriber.failed("no flag"));
+    ensure!(!subscriber.take("new").await?.retain, subscriber.failed("unexpected RETAIN flag"));
     Ok(())
 }
 
-async fn subscribing_again_sends_again(site: Site) -> Result<()> {
+async fn resubscribing_resends_retained_messages(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut publisher = publisher_of(&site, version, &topic, "x").await?;
@@ -234,7 +234,7 @@ async fn subscribing_again_sends_again(site: Site) -> Result<()> {
         for qos in QOS {
             subscriber.subscribe_at(&topic, qos).await?;
             let got = take_retained(&mut subscriber, "x").await?;
-            ensure!(got.qos == qos.min(QoS::AtLeastOnce), subscriber.failed("at the QoS of now"));
+            ensure!(got.qos == qos.min(QoS::AtLeastOnce), subscriber.failed("expected the new QoS"));
         }
         // Each subscription replaced the previous one, so a message is delivered once.
         publisher.publish(message_at(&topic, "once", QoS::ExactlyOnce)).await?;
@@ -244,7 +244,7 @@ async fn subscribing_again_sends_again(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn no_shared_subscription_gets_any(site: Site) -> Result<()> {
+async fn shared_subscriptions_get_no_retained_messages(site: Site) -> Result<()> {
     let topic = site.topic("t");
     publisher_of(&site, Version::V5, &topic, "x").await?;
     let mut subscriber = site.client(Version::V5).await?;
@@ -252,7 +252,7 @@ async fn no_shared_subscription_gets_any(site: Site) -> Result<()> {
     subscriber.quiet().await
 }
 
-async fn what_is_retained_is_as_it_was(site: Site) -> Result<()> {
+async fn properties_are_retained_unchanged(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let list = properties(&[&[0x01, 1], &user("b", "1"), &user("a", "2"), &user("b", "1")]);
     let mut publisher = site.client(Version::V5).await?;
@@ -268,12 +268,12 @@ async fn what_is_retained_is_as_it_was(site: Site) -> Result<()> {
     let got = take_retained(&mut identified, "x").await?;
     ensure!(
         got.properties.subscription_ids == id.into_iter().collect::<Vec<_>>(),
-        identified.failed("its identifier")
+        identified.failed("expected the subscription identifier")
     );
     Ok(())
 }
 
-async fn it_expires(site: Site) -> Result<()> {
+async fn a_retained_message_expires(site: Site) -> Result<()> {
     let (short, long) = (site.topic("short"), site.topic("long"));
     let mut publisher = site.client(Version::V5).await?;
     for (topic, expiry_s) in [(&short, 3), (&long, 100)] {
@@ -286,7 +286,7 @@ async fn it_expires(site: Site) -> Result<()> {
     subscriber.subscribe_at(&short, QoS::AtMostOnce).await?;
     subscriber.quiet().await?;
     subscriber.subscribe_at(&long, QoS::AtMostOnce).await?;
-    let left = take_retained(&mut subscriber, "x").await?.properties.expiry_s.context("it expires")?;
-    ensure!((80..=96).contains(&left), subscriber.failed("four seconds have passed"));
+    let left = take_retained(&mut subscriber, "x").await?.properties.expiry_s.context("no expiry")?;
+    ensure!((80..=96).contains(&left), subscriber.failed("expected the expiry to be reduced by 4 s"));
     Ok(())
 }

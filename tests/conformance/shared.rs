@@ -12,14 +12,14 @@ use crate::wire::{frame, subscribe, text, unsubscribe};
 
 crate::cases!(
     share_names_and_filters,
-    each_message_goes_to_one_of_a_group,
-    each_group_gets_its_own,
+    each_message_goes_to_one_member,
+    each_group_gets_its_own_copy,
     each_member_has_its_own_qos,
-    a_subscription_identifier_of_a_group,
-    a_message_that_a_member_refuses,
-    beside_a_subscription_of_ones_own,
+    a_member_gets_its_subscription_identifier,
+    a_rejected_message_is_not_reassigned,
+    shared_and_non_shared_subscriptions_each_deliver,
     after_unsubscribe,
-    a_member_that_ends_midway,
+    an_in_flight_qos_2_message_is_not_reassigned,
 );
 
 const V5: Version = Version::V5;
@@ -62,7 +62,7 @@ async fn counts(members: &mut [Raw], count: usize) -> Result<Vec<usize>> {
         }
         got.push(taken);
     }
-    ensure!(got.iter().sum::<usize>() == count, "{got:?} of {count}");
+    ensure!(got.iter().sum::<usize>() == count, "received {got:?}, expected {count} in total");
     Ok(got)
 }
 
@@ -74,7 +74,7 @@ async fn members(site: &Site, filter: &str, count: usize) -> Result<Vec<Raw>> {
     Ok(members)
 }
 
-async fn each_message_goes_to_one_of_a_group(site: Site) -> Result<()> {
+async fn each_message_goes_to_one_member(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut group = members(&site, &format!("$share/g/{topic}"), 3).await?;
     let mut publisher = site.elsewhere().client(V5).await?;
@@ -83,12 +83,12 @@ async fn each_message_goes_to_one_of_a_group(site: Site) -> Result<()> {
             publisher.publish(message_at(&topic, "x", qos)).await?;
         }
         let got = counts(&mut group, 30).await?;
-        ensure!(got.iter().all(|count| *count > 0), "somebody got nothing: {got:?}");
+        ensure!(got.iter().all(|count| *count > 0), "a member received nothing: {got:?}");
     }
     Ok(())
 }
 
-async fn each_group_gets_its_own(site: Site) -> Result<()> {
+async fn each_group_gets_its_own_copy(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut one = members(&site, &format!("$share/one/{topic}"), 2).await?;
     let mut two = members(&site, &format!("$share/two/{topic}"), 2).await?;
@@ -122,7 +122,7 @@ async fn each_member_has_its_own_qos(site: Site) -> Result<()> {
         loop {
             match member.packet().await? {
                 Packet::Publish(publish) => {
-                    ensure!(publish.qos == *granted, member.failed("the granted QoS"));
+                    ensure!(publish.qos == *granted, member.failed("expected the granted QoS"));
                     all += 1;
                 }
                 Packet::PingResp => break,
@@ -130,11 +130,11 @@ async fn each_member_has_its_own_qos(site: Site) -> Result<()> {
             }
         }
     }
-    ensure!(all == 12, "{all} of 12");
+    ensure!(all == 12, "received {all} messages, expected 12");
     Ok(())
 }
 
-async fn a_subscription_identifier_of_a_group(site: Site) -> Result<()> {
+async fn a_member_gets_its_subscription_identifier(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut member = site.client(V5).await?;
     let id = SubscriptionId::new(9);
@@ -143,13 +143,13 @@ async fn a_subscription_identifier_of_a_group(site: Site) -> Result<()> {
     let got = member.take("x").await?;
     ensure!(
         got.properties.subscription_ids == id.into_iter().collect::<Vec<_>>(),
-        member.failed("its identifier")
+        member.failed("expected the subscription identifier")
     );
     Ok(())
 }
 
 /// A rejected message is discarded, not sent to another member.
-async fn a_message_that_a_member_refuses(site: Site) -> Result<()> {
+async fn a_rejected_message_is_not_reassigned(site: Site) -> Result<()> {
     for (qos, ack) in [(QoS::AtLeastOnce, 0x40), (QoS::ExactlyOnce, 0x50)] {
         let topic = site.topic("t");
         let filter = format!("$share/g/{topic}");
@@ -170,7 +170,7 @@ async fn a_message_that_a_member_refuses(site: Site) -> Result<()> {
 }
 
 /// A shared and a non-shared subscription are independent, so each delivers a copy.
-async fn beside_a_subscription_of_ones_own(site: Site) -> Result<()> {
+async fn shared_and_non_shared_subscriptions_each_deliver(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut client = site.client(V5).await?;
     client.subscribe_at(&format!("$share/g/{topic}"), QoS::AtMostOnce).await?;
@@ -191,12 +191,12 @@ async fn after_unsubscribe(site: Site) -> Result<()> {
     for _ in 0..6 {
         publisher.publish(message(&topic, "x")).await?;
     }
-    ensure!(counts(&mut group, 6).await? == [0, 6], "all go to the one that is left");
+    ensure!(counts(&mut group, 6).await? == [0, 6], "only the remaining member must get messages");
     Ok(())
 }
 
 /// A QoS 2 message in flight is not sent to another member when the receiving session ends.
-async fn a_member_that_ends_midway(site: Site) -> Result<()> {
+async fn an_in_flight_qos_2_message_is_not_reassigned(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let filter = format!("$share/g/{topic}");
     let connect = site.connect(V5);

@@ -47,13 +47,13 @@ pub(crate) struct Cluster {
     fleet: Fleet,
     /// A client configuration with a certificate from the authority `factory`.
     tls: Arc<ClientConfig>,
-    /// For each node, the couriers to it from all other nodes.
+    /// For each node, the flushers of its links from all other nodes.
     couriers: Vec<Arc<Mutex<Vec<Courier>>>>,
 }
 
 /// A pair of clients that flushes the link from one node to another.
 ///
-/// Links preserve order, so when the courier's message arrives, all earlier messages have arrived too.
+/// Links preserve order, so when the pair's message arrives, all earlier messages have arrived too.
 struct Courier {
     topic: String,
     sender: Raw,
@@ -113,7 +113,7 @@ impl Cluster {
 pub(crate) struct Site {
     cluster: Arc<Cluster>,
     transport: ListenerKind,
-    /// The node that clients connect to, unless `wanders` is set.
+    /// The node that clients connect to, unless `round_robin` is set.
     node: usize,
     /// If set, counts connections so that each goes to the next node.
     wanders: Option<Arc<AtomicUsize>>,
@@ -133,12 +133,12 @@ impl Site {
         Site { cluster, transport, node: 0, wanders: None, case, clients: Arc::default() }
     }
 
-    /// Returns a site that sends each new connection, from any client, to the next node.
+    /// Returns a context that sends each new connection, from any client, to the next node.
     pub(crate) fn wandering(self) -> Site {
         Site { wanders: Some(Arc::default()), ..self }
     }
 
-    /// Returns a site that connects to the last node. Cases use it for publishers.
+    /// Returns a context that connects to the last node. Cases use it for publishers.
     pub(crate) fn elsewhere(&self) -> Site {
         Site { node: self.cluster.fleet.brokers() - 1, ..self.clone() }
     }

@@ -12,12 +12,12 @@ use crate::wire::{frame, none, publish, subscribe, text};
 
 crate::cases!(
     suback_has_the_identifier_of_subscribe,
-    several_filters_are_answered_in_order,
-    the_lower_qos_counts,
-    a_filter_that_is_refused,
-    the_same_filter_replaces,
-    replacing_loses_nothing,
-    overlapping_subscriptions_make_one_message,
+    suback_codes_follow_the_order_of_the_filters,
+    delivery_uses_the_lower_qos,
+    a_rejected_filter_gets_a_failure_code,
+    the_same_filter_replaces_the_subscription,
+    replacing_a_subscription_loses_no_messages,
+    overlapping_subscriptions_deliver_one_copy,
     subscription_identifiers,
     no_local,
     no_local_with_a_shared_subscription,
@@ -39,7 +39,7 @@ async fn suback_has_the_identifier_of_subscribe(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn several_filters_are_answered_in_order(site: Site) -> Result<()> {
+async fn suback_codes_follow_the_order_of_the_filters(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let deep = vec!["x"; 200].join("/");
@@ -59,13 +59,13 @@ async fn several_filters_are_answered_in_order(site: Site) -> Result<()> {
         {
             publisher.publish(message_at(&format!("{topic}/{name}"), name, QoS::ExactlyOnce)).await?;
             let got = client.take(name).await?;
-            ensure!(got.qos == granted, client.failed("the granted QoS"));
+            ensure!(got.qos == granted, client.failed("expected the granted QoS"));
         }
     }
     Ok(())
 }
 
-async fn the_lower_qos_counts(site: Site) -> Result<()> {
+async fn delivery_uses_the_lower_qos(site: Site) -> Result<()> {
     for version in STANDARDS {
         for granted in QOS {
             let topic = site.topic("t");
@@ -74,7 +74,7 @@ async fn the_lower_qos_counts(site: Site) -> Result<()> {
             for published in QOS {
                 publisher.publish(message_at(&topic, "x", published)).await?;
                 let got = subscriber.take("x").await?;
-                ensure!(got.qos == published.min(granted), subscriber.failed("the lower of the two"));
+                ensure!(got.qos == published.min(granted), subscriber.failed("expected the lower QoS"));
                 subscriber.quiet().await?;
             }
         }
@@ -83,7 +83,7 @@ async fn the_lower_qos_counts(site: Site) -> Result<()> {
 }
 
 /// A filter with too many levels is rejected in SUBACK, and the connection stays open.
-async fn a_filter_that_is_refused(site: Site) -> Result<()> {
+async fn a_rejected_filter_gets_a_failure_code(site: Site) -> Result<()> {
     let deep = vec!["x"; 200].join("/");
     for (version, code) in [(Version::V311, 0x80), (Version::V5, 0x8F)] {
         let mut client = site.client(version).await?;
@@ -94,7 +94,7 @@ async fn a_filter_that_is_refused(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn the_same_filter_replaces(site: Site) -> Result<()> {
+async fn the_same_filter_replaces_the_subscription(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut subscriber = site.client(version).await?;
@@ -102,7 +102,7 @@ async fn the_same_filter_replaces(site: Site) -> Result<()> {
         for qos in [QoS::ExactlyOnce, QoS::AtMostOnce, QoS::AtLeastOnce] {
             subscriber.subscribe_at(&topic, qos).await?;
             publisher.publish(message_at(&topic, "x", QoS::ExactlyOnce)).await?;
-            ensure!(subscriber.take("x").await?.qos == qos, subscriber.failed("the QoS of the last"));
+            ensure!(subscriber.take("x").await?.qos == qos, subscriber.failed("expected the new QoS"));
             subscriber.quiet().await?;
         }
     }
@@ -117,7 +117,7 @@ async fn the_same_filter_replaces(site: Site) -> Result<()> {
     client.expect(publish(Version::V5, &topic, "x")).await
 }
 
-async fn replacing_loses_nothing(site: Site) -> Result<()> {
+async fn replacing_a_subscription_loses_no_messages(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut subscriber = site.subscriber(version, &topic, QoS::AtMostOnce).await?;
@@ -150,7 +150,7 @@ async fn replacing_loses_nothing(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn overlapping_subscriptions_make_one_message(site: Site) -> Result<()> {
+async fn overlapping_subscriptions_deliver_one_copy(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut subscriber = site.client(version).await?;
@@ -160,8 +160,8 @@ async fn overlapping_subscriptions_make_one_message(site: Site) -> Result<()> {
         let mut publisher = site.elsewhere().client(version).await?;
         for published in QOS {
             publisher.publish(message_at(&format!("{topic}/a"), "x", published)).await?;
-            // At the highest QoS that was granted: QoS 2.
-            ensure!(subscriber.take("x").await?.qos == published, subscriber.failed("the highest QoS"));
+            // The highest granted QoS applies, which is QoS 2.
+            ensure!(subscriber.take("x").await?.qos == published, subscriber.failed("QoS was downgraded"));
             subscriber.quiet().await?;
         }
     }
@@ -186,16 +186,16 @@ async fn subscription_identifiers(site: Site) -> Result<()> {
     client.subscribe_at(&format!("{topic}/a/#"), QoS::AtMostOnce).await?;
     let mut publisher = site.elsewhere().client(Version::V5).await?;
     publisher.publish(message(&format!("{topic}/a"), "x")).await?;
-    ensure!(identifiers(&mut client, "x").await? == [1, 128, largest], client.failed("all three"));
+    ensure!(identifiers(&mut client, "x").await? == [1, 128, largest], client.failed("expected 3 ids"));
     publisher.publish(message(&format!("{topic}/c"), "x")).await?;
-    ensure!(identifiers(&mut client, "x").await? == [128, largest], client.failed("those that match"));
+    ensure!(identifiers(&mut client, "x").await? == [128, largest], client.failed("expected 2 ids"));
     publisher.publish(message(&format!("{topic}/c/d"), "x")).await?;
-    ensure!(identifiers(&mut client, "x").await? == [largest], client.failed("the one that matches"));
+    ensure!(identifiers(&mut client, "x").await? == [largest], client.failed("expected 1 id"));
     client.quiet().await?;
     // Subscribing again without an identifier removes the identifier.
     client.subscribe_at(&format!("{topic}/#"), QoS::AtMostOnce).await?;
     publisher.publish(message(&format!("{topic}/c/d"), "x")).await?;
-    ensure!(identifiers(&mut client, "x").await?.is_empty(), client.failed("none"));
+    ensure!(identifiers(&mut client, "x").await?.is_empty(), client.failed("expected no ids"));
     Ok(())
 }
 

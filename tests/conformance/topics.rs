@@ -1,4 +1,4 @@
-//! Which filters match which topics.
+//! Topic matching.
 
 use anyhow::{Context, Result};
 use revoq_mqtt::{QoS, Version};
@@ -13,7 +13,7 @@ crate::cases!(
     empty_levels,
     topics_that_begin_with_a_dollar,
     nothing_is_normalised,
-    the_topic_is_the_publishers,
+    the_topic_is_forwarded_unchanged,
 );
 
 /// Publishes `topics` below `root`, and checks that `filter` receives those marked `true`, in order.
@@ -118,7 +118,7 @@ async fn everything_but_the_dollar(site: &Site, version: Version) -> Result<()> 
     loop {
         let got = all.delivery().await?;
         if got.topic.is_reserved() {
-            return Err(all.failed("a topic that begins with $"));
+            return Err(all.failed("`#` matched a topic that begins with `$`"));
         }
         if got.topic.as_str() == plain {
             return Ok(());
@@ -151,7 +151,7 @@ async fn nothing_is_normalised(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn the_topic_is_the_publishers(site: Site) -> Result<()> {
+async fn the_topic_is_forwarded_unchanged(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("ü/$/ /.");
         let mut subscriber = site.subscriber(version, &topic, QoS::AtMostOnce).await?;

@@ -8,11 +8,11 @@ use crate::wire::{frame, none, text};
 
 crate::cases!(
     unsuback_has_the_identifier_of_unsubscribe,
-    several_filters_are_answered_in_order,
-    what_is_not_subscribed_to,
-    filters_are_compared_as_they_are,
+    unsuback_codes_follow_the_order_of_the_filters,
+    an_unknown_filter_is_acknowledged,
+    filters_are_compared_literally,
     no_new_message_after_unsuback,
-    a_delivery_that_has_begun_is_completed,
+    an_in_flight_delivery_is_completed,
     pingreq_is_answered,
 );
 
@@ -36,7 +36,7 @@ async fn unsuback_has_the_identifier_of_unsubscribe(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn several_filters_are_answered_in_order(site: Site) -> Result<()> {
+async fn unsuback_codes_follow_the_order_of_the_filters(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut client = site.client(version).await?;
@@ -56,7 +56,7 @@ async fn several_filters_are_answered_in_order(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn what_is_not_subscribed_to(site: Site) -> Result<()> {
+async fn an_unknown_filter_is_acknowledged(site: Site) -> Result<()> {
     for version in STANDARDS {
         let mut client = site.client(version).await?;
         client.send(frame(0xA2, &[&[0, 1], none(version), &text("nothing")])).await?;
@@ -66,7 +66,7 @@ async fn what_is_not_subscribed_to(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn filters_are_compared_as_they_are(site: Site) -> Result<()> {
+async fn filters_are_compared_literally(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut client = site.client(version).await?;
@@ -103,7 +103,7 @@ async fn no_new_message_after_unsuback(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_delivery_that_has_begun_is_completed(site: Site) -> Result<()> {
+async fn an_in_flight_delivery_is_completed(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut subscriber = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
@@ -112,7 +112,7 @@ async fn a_delivery_that_has_begun_is_completed(site: Site) -> Result<()> {
         let got = subscriber.delivery().await?;
         subscriber.send(frame(0xA2, &[&[0, 1], none(version), &text(&topic)])).await?;
         subscriber.expect(unsuback(version, 1, &[0])).await?;
-        ensure!(got.qos == QoS::ExactlyOnce, subscriber.failed("QoS 2"));
+        ensure!(got.qos == QoS::ExactlyOnce, subscriber.failed("expected QoS 2"));
         subscriber.acknowledge(&got).await?;
         subscriber.quiet().await?;
     }

@@ -10,15 +10,15 @@ use crate::wire::{connect_as, frame, none, properties, text, user};
 
 crate::cases!(
     when_the_connection_is_lost,
-    after_a_fault,
-    after_a_disconnect_that_asks_for_it,
+    after_a_protocol_violation,
+    after_a_disconnect_with_a_non_zero_code,
     not_after_a_normal_disconnect,
     not_without_a_will,
-    not_of_a_client_that_was_refused,
+    not_for_a_rejected_client,
     at_each_qos,
     retained_or_not,
     with_its_properties,
-    a_delay_is_over_with_the_session,
+    the_delay_ends_with_the_session,
 );
 
 fn will(topic: &str, qos: QoS, retain: bool) -> Result<Will> {
@@ -39,7 +39,7 @@ async fn pair(site: &Site, version: Version) -> Result<(Raw, Raw)> {
 /// Expects the will to arrive exactly once.
 async fn published(mut watcher: Raw) -> Result<()> {
     let got = watcher.take("gone").await?;
-    ensure!(!got.retain && !got.dup, watcher.failed("neither RETAIN nor DUP"));
+    ensure!(!got.retain && !got.dup, watcher.failed("expected neither RETAIN nor DUP"));
     watcher.quiet().await
 }
 
@@ -55,7 +55,7 @@ async fn when_the_connection_is_lost(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn after_a_fault(site: Site) -> Result<()> {
+async fn after_a_protocol_violation(site: Site) -> Result<()> {
     for version in STANDARDS {
         for (bytes, reason) in [
             (vec![0, 0], ReasonCode::MalformedPacket),
@@ -76,7 +76,7 @@ async fn after_a_fault(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn after_a_disconnect_that_asks_for_it(site: Site) -> Result<()> {
+async fn after_a_disconnect_with_a_non_zero_code(site: Site) -> Result<()> {
     for code in [0x04, 0x80, 0x81, 0x83, 0x93, 0x97] {
         let (watcher, mut client) = pair(&site, Version::V5).await?;
         client.send([0xE0, 1, code]).await?;
@@ -115,7 +115,7 @@ async fn not_without_a_will(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn not_of_a_client_that_was_refused(site: Site) -> Result<()> {
+async fn not_for_a_rejected_client(site: Site) -> Result<()> {
     for (version, flags, id, list) in [
         (Version::V311, 0x04, "", vec![]),
         (Version::V5, 0x06, "id", [&[0x15][..], &text("method")].concat()),
@@ -140,7 +140,7 @@ async fn at_each_qos(site: Site) -> Result<()> {
             let will = Some(will(&topic, qos, false)?);
             let client = site.elsewhere().join(&Connect { will, ..site.connect(version) }).await?.0;
             client.drop_connection().await;
-            ensure!(watcher.take("gone").await?.qos == qos, watcher.failed("the will's QoS"));
+            ensure!(watcher.take("gone").await?.qos == qos, watcher.failed("expected the will's QoS"));
         }
     }
     Ok(())
@@ -153,7 +153,7 @@ async fn retained_or_not(site: Site) -> Result<()> {
             let mut watcher = site.subscriber(version, &topic, QoS::AtMostOnce).await?;
             let will = Some(will(&topic, QoS::AtLeastOnce, retain)?);
             site.join(&Connect { will, ..site.connect(version) }).await?.0.drop_connection().await;
-            ensure!(!watcher.take("gone").await?.retain, watcher.failed("an established subscription"));
+            ensure!(!watcher.take("gone").await?.retain, watcher.failed("unexpected RETAIN flag"));
             let mut late = site.subscriber(version, &topic, QoS::AtMostOnce).await?;
             if retain {
                 ensure!(late.take("gone").await?.retain, late.failed("RETAIN was expected"));
@@ -184,7 +184,7 @@ async fn with_its_properties(site: Site) -> Result<()> {
 }
 
 /// The session ends with the connection, so the will is published regardless of its delay.
-async fn a_delay_is_over_with_the_session(site: Site) -> Result<()> {
+async fn the_delay_ends_with_the_session(site: Site) -> Result<()> {
     let topic = site.topic("will");
     let mut watcher = site.subscriber(Version::V5, &topic, QoS::AtMostOnce).await?;
     let will = Some(Will { delay_s: 1000, ..will(&topic, QoS::AtMostOnce, false)? });

@@ -46,8 +46,8 @@ pub(crate) fn properties(publish: &Publish) -> Vec<String> {
     properties
 }
 
-/// Responses are compared as a set. Responses of different types have no defined order, and messages may precede
-/// SUBACK (3.8.4). The following are not recorded at all:
+/// Responses are compared as a set. Responses of different types have no defined order, and messages may
+/// precede SUBACK (3.8.4). The following are not recorded at all:
 ///
 /// - Packet identifiers, which the server chooses. A redelivery must keep its identifier.
 /// - CONNACK properties and reason strings, which describe the server.
@@ -82,20 +82,20 @@ pub(crate) fn may_reorder(first: &Delivery, second: &Delivery) -> bool {
 
 // Differences that the runner removes by driving mosquitto differently.
 
-/// A server may forward a QoS 2 message on PUBLISH, as Revoq does, or on PUBREL, as mosquitto does (4.3.3). To get
-/// program order from mosquitto, the client completes each QoS 2 exchange before it sends its next packet.
+/// A server may forward a QoS 2 message on PUBLISH, as Revoq does, or on PUBREL, as mosquitto does (4.3.3).
+/// To make mosquitto follow script order, the client completes each QoS 2 exchange before its next packet.
 pub(crate) fn must_complete_qos2(is_mosquitto: bool) -> bool {
     is_mosquitto
 }
 
-/// mosquitto 2.0.11 discards the will when a takeover resumes the session, contrary to 3.1.4. The client therefore
-/// drops the previous connection first, which the specification treats in the same way.
+/// mosquitto 2.0.11 discards the will when a takeover resumes the session, contrary to 3.1.4. The client
+/// therefore drops the previous connection first, which the specification treats in the same way.
 pub(crate) fn must_drop_before_takeover(is_mosquitto: bool, previous: &Login, next: &Login) -> bool {
     is_mosquitto && previous.will.is_some() && next.resume
 }
 
-/// mosquitto 2.0.11 can postpone a delayed will for as long as other clients' delayed wills keep arriving, so a script
-/// that waits for one runs on its own mosquitto process.
+/// mosquitto 2.0.11 can postpone a delayed will for as long as other clients' delayed wills keep arriving, so
+/// a script that waits for one runs on its own mosquitto process.
 pub(crate) fn needs_own_mosquitto(script: &Script) -> bool {
     script.0.iter().any(|step| matches!(step.kind, Kind::Elapse))
 }
@@ -118,8 +118,8 @@ pub(crate) const VERSION_CHANGE: &str =
     "no specification covers resuming a session with another MQTT version";
 pub(crate) const ABANDONED_SESSION: &str = "a server may or may not process the CONNECT of a closed connection, which would end the existing session";
 
-// Scripts that are not run, because mosquitto 2.0.11 departs from the specification. `tests/conformance` checks
-// Revoq against the specification itself.
+// Scripts that are not run, because mosquitto 2.0.11 departs from the specification. `tests/conformance`
+// checks Revoq against the specification itself.
 
 pub(crate) const DELAYED_WILL_AT_SESSION_END: &str = "mosquitto does not publish a delayed will when a clean start or a zero expiry ends the session (3.1.3.2.2)";
 pub(crate) const REPLACED_OPTIONS: &str =

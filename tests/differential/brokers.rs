@@ -128,7 +128,7 @@ async fn start_mosquitto(options: &'static str) -> Result<Broker> {
     bail!("mosquitto exited:\n{}", log.join("\n"))
 }
 
-/// No script reaches these limits.
+/// Returns a mosquitto configuration whose limits are too high for any script to reach.
 fn configuration(port: u16, options: &str) -> String {
     format!(
         "user root\nlog_dest stderr\nconnection_messages false\nallow_anonymous true\nset_tcp_nodelay true\n\

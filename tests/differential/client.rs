@@ -15,7 +15,7 @@ use crate::script::{Close, Hold, Login, Message, Subscription};
 use crate::socket::Socket;
 use crate::transcript::{Content, Delivery, Observations, Origin};
 
-/// The state that outlives a connection.
+/// A scripted client, with the state that outlives its connections.
 pub(crate) struct Client {
     name: String,
     namespace: Namespace,

@@ -56,9 +56,9 @@ pub(crate) struct Session {
     pub(crate) is_connected: bool,
     pub(crate) is_holding: bool,
     pub(crate) subscriptions: Vec<Subscription>,
-    /// Whether messages may be on their way to the client.
+    /// Whether messages may be in flight to the client.
     is_receiving: bool,
-    /// Whether messages may be waiting for the next connection.
+    /// Whether messages may be queued for the next connection.
     has_backlog: bool,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Published {
     publisher: String,
     acknowledgement: Acknowledgement,
     step: usize,
-    /// Whether a copy may be travelling between nodes, which an acknowledgement does not rule out.
+    /// Whether a copy may be in flight between nodes, which an acknowledgement does not rule out.
     is_forwarded: bool,
 }
 
@@ -274,7 +274,7 @@ impl State {
         let published =
             self.published.iter().find(|one| !payload.is_empty() && one.message.payload == payload);
         let published = published.filter(|one| one.receivers.iter().any(|receiver| receiver == name));
-        let published = published.ok_or("the message is not on its way to the client")?;
+        let published = published.ok_or("the message is not in flight to the client")?;
         self.changing.retain(|change| change.client != published.publisher || change.step >= published.step);
         Ok(())
     }
@@ -284,7 +284,7 @@ impl State {
         require(!is_avoided, allowed::LATE_RETAINED_READ)
     }
 
-    /// Starts a change to a subscription. Other clients' matching messages must be settled by then.
+    /// Starts a change to a subscription. Fails if another client's matching message could race with it.
     fn change(
         &mut self,
         name: &str,

@@ -1,12 +1,13 @@
-//! Differential tests: the same packet sequences run against mosquitto and Revoq, and each client must observe the
-//! same. `script.rs` describes the sequences, and `allowed.rs` lists the differences that are accepted.
+//! Differential tests: the same packet sequences run against mosquitto and Revoq, and each client must
+//! observe the same results. `script.rs` describes the sequences, and `allowed.rs` lists the accepted
+//! differences.
 //!
 //! | Variable | Effect |
 //! |---|---|
 //! | `REVOQ_LONG` | Generates 20,000 scripts instead of 300 |
 //! | `REVOQ_DIFFERENTIAL_SEED` | Runs the script of one seed, or of a range such as `0..50` |
 //! | `REVOQ_DIFFERENTIAL_SCRIPT` | Runs this script repeatedly, instead of generated ones |
-//! | `REVOQ_DIFFERENTIAL_STRICT` | Also tests the known defect in `allowed.rs`. Each seed then gives another script |
+//! | `REVOQ_DIFFERENTIAL_STRICT` | Also tests the known defect in `allowed.rs`. Each seed then generates a different script |
 //! | `REVOQ_DIFFERENTIAL_TARGET` | Replaces the target of the selected tests: `mosquitto`, `node`, `single` or `cluster` |
 
 mod allowed;

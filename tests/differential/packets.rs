@@ -57,7 +57,7 @@ impl Namespace {
         Ok(Packet::Connect(Box::new(connect)))
     }
 
-    /// The payload names the publisher, unless it is empty.
+    /// Builds a PUBLISH. A non-empty payload is prefixed with the publisher's name.
     pub(crate) fn publish(
         self,
         client: &str,

@@ -1,13 +1,15 @@
 //! Runs a script against one broker.
 //!
-//! Timing is never evidence. A timeout only ends a run that has failed, and `sync` uses these barriers:
+//! No result depends on timing. A timeout only ends a run that has failed, and `sync` uses these barriers:
 //!
 //! 1. Every client awaits its responses, and every connection that was taken over must close.
-//! 2. Every client waits for as many messages as it received from mosquitto. This covers wills, which no packet of
-//!    their client can follow. The client `observer` subscribes to all will topics, so that each will has a witness.
-//!    mosquitto needs no such wait: it has one thread, and publishes a will when it closes the socket.
-//! 3. Every client that has sent anything publishes a *sentinel* at each QoS, and all connected clients wait for all
-//!    sentinels. Any surplus message arrives before them. A connection that ends earlier sends its sentinels last.
+//! 2. Every client waits for as many messages as it received from mosquitto. This covers wills, whose
+//!    client cannot send a sentinel after them. The client `observer` subscribes to all will topics, so
+//!    every will is received. mosquitto needs no such wait: it is single-threaded, and publishes a will
+//!    when it closes the socket.
+//! 3. Every client that has sent anything publishes a *sentinel* message at each QoS, and all connected
+//!    clients wait for all sentinels. Any unexpected message arrives before them. A connection that closes
+//!    before the `sync` sends its sentinels just before it closes.
 //!
 //! `elapse` reads the broker's own clock, by waiting for a delayed will.
 
@@ -149,7 +151,8 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Waits for the broker's close. Before that, even a single broker may read two CONNECTs in either order.
+    /// Sends CONNECT, half-closes the socket and waits for the broker to close it. Without that wait, even a
+    /// single broker could read this CONNECT and the next one in either order.
     async fn abandon(&mut self, name: &str, login: &Login) -> Result<()> {
         let mut socket = Socket::open(self.endpoint.address(login.node), login.version).await?;
         socket.queue(&self.namespace.connect(name, login)?)?;
@@ -266,5 +269,5 @@ impl Runner<'_> {
 }
 
 async fn within(limit: Duration, step: impl Future<Output = Result<()>>) -> Result<()> {
-    timeout(limit, Box::pin(step)).await.ok().with_context(|| format!("not complete within {limit:?}"))?
+    timeout(limit, Box::pin(step)).await.ok().with_context(|| format!("timed out after {limit:?}"))?
 }

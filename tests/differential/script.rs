@@ -1,7 +1,7 @@
 //! Scripts and their text form.
 //!
 //! Steps are separated by newlines or semicolons. Topics and client names are local to one run of the script.
-//! Consecutive packets of a client are sent in one write, and nothing waits for a response unless a step says so.
+//! A client's consecutive packets are sent in one write. It waits for responses only if a step says so.
 //!
 //! | Step | Meaning |
 //! |---|---|
@@ -25,9 +25,9 @@ use std::str::FromStr;
 use anyhow::{Context, Error, Result, bail, ensure};
 use revoq_mqtt::{QoS, RetainHandling, SubscribeOptions, Topic, TopicFilter, Version};
 
-/// The only interval that passes during a script, in seconds.
+/// The only expiry or delay interval that elapses during a script, in seconds.
 pub(crate) const SHORT_S: u32 = 1;
-/// An interval that never passes during a script, in seconds.
+/// An interval that never elapses during a script, in seconds.
 pub(crate) const LONG_S: u32 = 3600;
 /// The prefix of all will topics. The runner's own client, `observer`, subscribes to it.
 pub(crate) const WILL_TOPICS: &str = "status/";
@@ -230,7 +230,7 @@ impl<'a> Words<'a> {
     }
 
     fn positional(&mut self) -> Result<&'a str> {
-        ensure!(!self.0.is_empty(), "a word is missing");
+        ensure!(!self.0.is_empty(), "an argument is missing");
         Ok(self.0.remove(0))
     }
 

@@ -8,15 +8,15 @@ use crate::determinism;
 use crate::pair::{Pair, STEP_TIMEOUT};
 use crate::script::Script;
 
-/// A fault in ordering is a race, so each short script runs this often.
+/// The number of runs of each short script. Ordering bugs are races, so a single run can miss them.
 const RUNS: usize = 20;
 const RUNS_LARGE: usize = 4;
 
 struct Case {
     script: String,
-    /// The script for mosquitto, if it needs another to produce the required outcome.
+    /// The script for mosquitto, if it needs a different one to produce the required outcome.
     reference: Option<String>,
-    /// A client, and the last message that it must receive. This shows that the script does what it claims.
+    /// A client, and the last message that it must receive. This checks that the script works as intended.
     last: (&'static str, String),
     runs: usize,
 }
@@ -172,8 +172,8 @@ pub(crate) async fn an_abandoned_connect_does_not_disconnect_its_successor(targe
     check(target, cases).await
 }
 
-/// MQTT lets a server choose any member (4.8.2), and mosquitto also chooses offline ones. The required outcome is
-/// therefore that of mosquitto when the dead member's session has ended.
+/// MQTT lets a server choose any member (4.8.2), and mosquitto also chooses offline ones. The reference
+/// script therefore ends the dead member's session.
 pub(crate) async fn a_shared_subscription_prefers_a_live_member(target: Target) -> Result<()> {
     let jobs = repeat(10, |n| format!("a publish jobs job{n} qos=1"));
     let script = |session: &str| {
@@ -192,7 +192,7 @@ pub(crate) async fn a_shared_subscription_prefers_a_live_member(target: Target) 
     check(target, cases).await
 }
 
-/// A member dies with unacknowledged jobs. mosquitto does not reassign them, so its script publishes them again.
+/// A member dies with unacknowledged jobs. mosquitto does not reassign them, so its script republishes them.
 fn jobs_of_a_dead_member(jobs: &str) -> Case {
     let script = |session: &str, again: &str| {
         format!(

@@ -8,9 +8,10 @@ use crate::determinism;
 use crate::pair::{Pair, STEP_TIMEOUT};
 use crate::script::{Script, Step};
 
-/// A missing message costs a whole timeout, so the search uses a short one. The result is confirmed with the full one.
+/// The step timeout during the search. It is short because each missing message costs a whole timeout. The
+/// result is confirmed with [`STEP_TIMEOUT`].
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// A race does not fail every time, so each candidate runs this often.
+/// The number of runs of each candidate. A race does not fail every time.
 const ATTEMPTS: usize = 3;
 const CONFIRMATION_ATTEMPTS: usize = 12;
 /// The number of candidates that run at once.
@@ -54,7 +55,8 @@ async fn fails(pair: &Pair, script: &Script, attempts: usize, step_timeout: Dura
         .next()
 }
 
-/// The deterministic scripts that lack a client, a range of steps, or an option of one step. The shortest are first.
+/// Returns the deterministic scripts that result from removing a client, a range of steps, or one option of
+/// a step, shortest first.
 fn candidates(script: &Script) -> Vec<Script> {
     let steps = &script.0;
     let mut candidates: Vec<Vec<Step>> = Vec::new();

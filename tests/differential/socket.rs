@@ -43,8 +43,8 @@ impl Socket {
         }
     }
 
-    /// Closes the sending side only. A full close with unread input would send a reset, which can discard packets
-    /// that the broker has not read yet.
+    /// Closes the sending side only. A full close with unread input would send a reset, which can discard
+    /// packets that the broker has not read yet.
     pub(crate) async fn shutdown(&mut self) -> Result<()> {
         self.flush().await?;
         // This fails if the broker has already reset the connection.

@@ -51,9 +51,9 @@ fn corpus(target: &Target) -> PathBuf {
 
 fn read_corpus(folder: &Path) -> Vec<Vec<u8>> {
     let entries = std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("it can be listed").path()).collect();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
     paths.sort();
-    paths.iter().map(|path| std::fs::read(path).expect("it can be read")).collect()
+    paths.iter().map(|path| std::fs::read(path).expect("the input can be read")).collect()
 }
 
 /// Runs the input and returns `true` if it produced a pair of events that is not in `seen`.
@@ -81,7 +81,7 @@ fn fuzz(target: &Target) {
     let mut seen = HashSet::new();
     let replayed = population.iter().filter(|input| is_new(target, input, &mut seen)).count();
     let (mut kept, known) = (population.len(), seen.len());
-    assert!(replayed > 10 && known > 20, "the corpus in {} shows little", folder.display());
+    assert!(replayed > 10 && known > 20, "the corpus in {} covers too little", folder.display());
     let mut mutator = Mutator::new(seed);
     let (start, mut runs) = (Instant::now(), 0_u64);
     while start.elapsed() < time {
@@ -132,7 +132,7 @@ fn session() {
 }
 
 #[test]
-fn a_corpus_is_small() {
+fn each_corpus_is_within_its_size_limit() {
     let all = [targets::DECODE, targets::ROUND_TRIP, targets::MATCHING, targets::WIRE, targets::SESSION];
     for target in all {
         let inputs = read_corpus(&corpus(&target));

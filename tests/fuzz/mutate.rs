@@ -53,7 +53,7 @@ impl Mutator {
         match kind {
             0 if at < input.len() => input[at] ^= 1 << self.0.random_range(0..8),
             1 if at < input.len() => input[at] = self.0.random(),
-            2 if at < input.len() => input[at] = *INTERESTING.choose(&mut self.0).expect("there are some"),
+            2 if at < input.len() => input[at] = *INTERESTING.choose(&mut self.0).expect("not empty"),
             3 if at < input.len() => input[at] = input[at].wrapping_add(1),
             4 => drop(input.drain(at..at + some)),
             5 => {
@@ -61,7 +61,7 @@ impl Mutator {
                 input.splice(at..at, again);
             }
             6 => {
-                let word = *WORDS.choose(&mut self.0).expect("there are some");
+                let word = *WORDS.choose(&mut self.0).expect("not empty");
                 input.splice(at..at + some.min(self.0.random_range(0..=word.len())), word.iter().copied());
             }
             7 => input.truncate(at),

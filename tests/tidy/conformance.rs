@@ -1,5 +1,5 @@
-//! Conformance by number: each normative statement of both standards has an entry in `tests/conformance/statements.txt`, each
-//! entry says what proves it or why nothing does, each test that it names is there, and each case proves a statement.
+//! Checks `tests/conformance/statements.txt`: each normative statement of both standards has an entry, each
+//! entry names its tests or explains why it has none, each named test exists, and each case is named.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,10 +10,10 @@ use syn::visit::Visit;
 use super::root;
 use super::sources::{read, tracked};
 
-/// Section, and how many statements it has, in the order of appendix B. One section of MQTT 5.0 begins with 2.
+/// Each section with its number of statements, in the order of appendix B.
 type Sections = &'static [(&'static str, u32)];
 
-/// OASIS standard of 29 October 2014. It prints two numbers as 3.1.2.7 and 3-8.3-4: they are 3.1.2-7 and 3.8.3-4 here.
+/// The OASIS standard of 29 October 2014. It misprints 3.1.2-7 and 3.8.3-4 as 3.1.2.7 and 3-8.3-4.
 #[rustfmt::skip]
 const V311: Sections = &[
     ("1.5.3", 3), ("2.2.2", 2), ("2.3.1", 7), ("3.1.0", 2), ("3.1.2", 24), ("3.1.3", 11), ("3.1.4", 5), ("3.2.0", 1),
@@ -24,7 +24,7 @@ const V311: Sections = &[
 ];
 const V311_TOTAL: usize = 141;
 
-/// OASIS standard of 7 March 2019.
+/// The OASIS standard of 7 March 2019.
 #[rustfmt::skip]
 const V5: Sections = &[
     ("1.5.4", 3), ("1.5.5", 1), ("1.5.7", 1), ("2.1.3", 1), ("2.2.1", 6), ("2.2.2", 1), ("3.1.0", 2), ("3.1.2", 30),
@@ -37,13 +37,14 @@ const V5: Sections = &[
     ("4.13.2", 1), ("6.0.0", 4),
 ];
 const V5_TOTAL: usize = 251;
-/// Its number is not given to any statement.
+/// MQTT 5.0 skips this number: the statements of section 2.2.1 start at 2.
 const V5_NOT_GIVEN: &str = "2.2.1-1";
 
-/// What an entry says that is no test.
+/// Marks a statement that applies only to clients.
 const CLIENT_ONLY: &str = "client only";
+/// Introduces the reason why a statement has no test.
 const EXCUSE: &str = "excuse: ";
-/// A written excuse says something.
+/// The minimum length of that reason, in bytes.
 const EXCUSE_LENGTH_MIN: usize = 20;
 
 struct Entry {
@@ -60,7 +61,7 @@ impl Entry {
     }
 }
 
-/// The entries of each standard, by its heading.
+/// Parses the entries and groups them by heading, which names their standard.
 fn entries(text: &str) -> BTreeMap<String, Vec<Entry>> {
     let mut all: BTreeMap<String, Vec<Entry>> = BTreeMap::new();
     let mut standard = String::new();
@@ -99,11 +100,11 @@ fn each_statement_of_both_standards_has_an_entry() {
     for (standard, expected, total) in
         [("MQTT 3.1.1", numbers(V311, ""), V311_TOTAL), ("MQTT 5.0", numbers(V5, V5_NOT_GIVEN), V5_TOTAL)]
     {
-        assert_eq!(expected.len(), total, "{standard} has so many statements");
+        assert_eq!(expected.len(), total, "{standard}: the section counts do not add up to the total");
         let found: Vec<&str> = all[standard].iter().map(|entry| &*entry.number).collect();
         let missing: Vec<_> = expected.iter().filter(|number| !found.contains(&&***number)).collect();
         assert!(missing.is_empty(), "{standard}: no entry for {missing:?}");
-        assert_eq!(found, expected, "{standard}: each number once, in order, and no other");
+        assert_eq!(found, expected, "{standard}: a number is repeated, unknown or out of order");
     }
 }
 
@@ -111,9 +112,9 @@ fn each_statement_of_both_standards_has_an_entry() {
 fn each_statement_is_proven_or_excused() {
     for entry in statements().values().flatten() {
         let place = format!("statements.txt:{}: {}", entry.line, entry.number);
-        assert!(!entry.text.is_empty() && !entry.proof.is_empty(), "{place}: text and proof are given");
+        assert!(!entry.text.is_empty() && !entry.proof.is_empty(), "{place}: the text or proof is empty");
         if let Some(excuse) = entry.proof.strip_prefix(EXCUSE) {
-            assert!(excuse.len() >= EXCUSE_LENGTH_MIN, "{place}: say why in {excuse:?}");
+            assert!(excuse.len() >= EXCUSE_LENGTH_MIN, "{place}: the excuse is too short: {excuse:?}");
         } else if entry.proof != CLIENT_ONLY {
             let wrong = entry.tests().find(|test| !test.contains("::"));
             assert!(
@@ -124,14 +125,14 @@ fn each_statement_is_proven_or_excused() {
     }
 }
 
-/// The cases of `tests/conformance`: what stands in `cases!(…)`, as `module::case`.
+/// Returns every case that is listed in a `cases!(…)` under `tests/conformance`, as `module::case`.
 fn cases() -> BTreeSet<String> {
     let folder = root().join("tests/conformance");
     let mut all = BTreeSet::new();
     for path in tracked(&[".rs"]).iter().filter(|path| path.starts_with(&folder)) {
-        let module = path.strip_prefix(&folder).expect("it is in there").with_extension("");
+        let module = path.strip_prefix(&folder).expect("the file is in the directory").with_extension("");
         let module = module.to_str().expect("names are UTF-8").replace('/', "::");
-        for item in syn::parse_file(&read(path)).expect("it parses").items {
+        for item in syn::parse_file(&read(path)).expect("the file parses").items {
             let syn::Item::Macro(item) = item else { continue };
             if item.mac.path.segments.last().is_some_and(|last| last.ident == "cases") {
                 for token in item.mac.tokens {
@@ -145,7 +146,7 @@ fn cases() -> BTreeSet<String> {
     all
 }
 
-/// Whether a source has a function of that name with a `test` attribute.
+/// Returns whether the file defines a function called `name` with a `test` attribute.
 fn has_test(path: &Path, name: &str) -> bool {
     struct Tests<'a> {
         name: &'a str,
@@ -160,12 +161,12 @@ fn has_test(path: &Path, name: &str) -> bool {
         }
     }
     let mut tests = Tests { name, found: false };
-    tests.visit_file(&syn::parse_file(&read(path)).expect("it parses"));
+    tests.visit_file(&syn::parse_file(&read(path)).expect("the file parses"));
     tests.found
 }
 
 #[test]
-fn each_test_that_a_statement_names_is_there() {
+fn each_test_that_a_statement_names_exists() {
     let cases = cases();
     assert!(cases.len() > 100, "the cases were not found: {cases:?}");
     let unknown = |test: &str| match test.split_once(".rs::") {

@@ -1,11 +1,11 @@
-//! Dependency edges between our crates, and from our crates to the libraries that only some may know.
+//! Checks the dependencies between workspace crates, and their use of restricted libraries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
-/// Which of our crates each may use. No other edge exists. `everything` stands for the outermost two.
+/// The workspace crates that each crate may depend on. The crates in [`OUTERMOST`] are exempt.
 const EDGES: &[(&str, &[&str])] = &[
     ("revoq-mqtt", &[]),
     ("revoq-message", &["revoq-mqtt"]),
@@ -51,10 +51,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("revoq-local", &["revoq-broker", "revoq-control", "revoq-process", "revoq-proto"]),
 ];
 
-/// The outermost crates: they may use everything, and nothing uses them.
+/// The test and benchmark crates. They may depend on any crate, and no other crate depends on them.
 const OUTERMOST: &[&str] = &["revoq-benches", "revoq-simulation", "revoq-tests"];
 
-/// Libraries that only the named crates may use (the outermost ones aside).
+/// Libraries that only the listed crates, and those in [`OUTERMOST`], may use.
 const CONFINED: &[(&str, &[&str])] = &[
     ("openraft", &["revoq-consensus"]),
     ("rocksdb", &["revoq-consensus"]),
@@ -65,7 +65,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("tungstenite", &["revoq-broker"]),
 ];
 
-/// Crates without sockets, files, threads, clocks and randomness, and what they must therefore not use.
+/// Crates that use no sockets, files, threads, clocks or randomness.
 const SANS_IO: &[&str] = &[
     "revoq-credentials",
     "revoq-lease",
@@ -76,10 +76,11 @@ const SANS_IO: &[&str] = &[
     "revoq-session",
     "revoq-message-log",
 ];
+/// Libraries that sans-IO crates must not use.
 const NOT_SANS_IO: &[&str] =
     &["futures-util", "mio", "rand", "rustix", "socket2", "tokio", "tokio-util", "tonic"];
 
-/// What must be nowhere in the graph.
+/// Libraries that must not appear anywhere in the dependency graph.
 const BANNED: &[&str] = &["native-tls", "openssl", "openssl-sys", "ring"];
 
 fn metadata() -> Metadata {
@@ -90,7 +91,7 @@ fn metadata() -> Metadata {
         .expect("cargo metadata reads the workspace")
 }
 
-/// Crate name to the names that it depends on, outside of tests and build scripts.
+/// Maps each workspace crate to its dependencies, excluding dev-dependencies and build dependencies.
 fn dependencies(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
     metadata
         .workspace_packages()
@@ -108,14 +109,14 @@ fn dependencies(metadata: &Metadata) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn our_crates_use_each_other_only_along_the_edges() {
+fn workspace_crates_use_only_their_allowed_dependencies() {
     for (name, uses) in dependencies(&metadata()) {
         let ours = uses.iter().filter(|used| used.starts_with("revoq-"));
         if OUTERMOST.contains(&name.as_str()) {
             continue;
         }
         let allowed = EDGES.iter().find(|(of, _)| *of == name).map(|(_, allowed)| *allowed);
-        let allowed = allowed.unwrap_or_else(|| panic!("{name}: give it a row in EDGES"));
+        let allowed = allowed.unwrap_or_else(|| panic!("add a row for {name} to EDGES"));
         for used in ours {
             assert!(allowed.contains(&used.as_str()), "{name} may not use {used}");
         }
@@ -123,7 +124,7 @@ fn our_crates_use_each_other_only_along_the_edges() {
 }
 
 #[test]
-fn libraries_stay_where_they_belong() {
+fn restricted_libraries_are_used_only_by_the_listed_crates() {
     for (name, uses) in dependencies(&metadata()) {
         if OUTERMOST.contains(&name.as_str()) {
             continue;
@@ -138,7 +139,7 @@ fn libraries_stay_where_they_belong() {
 }
 
 #[test]
-fn sans_io_crates_know_no_input_and_output() {
+fn sans_io_crates_use_no_io_libraries() {
     let dependencies = dependencies(&metadata());
     for name in SANS_IO {
         for used in NOT_SANS_IO {
@@ -160,9 +161,9 @@ fn sans_io_crates_know_no_input_and_output() {
     }
 }
 
-/// What is compiled, with the features that are on; `cargo metadata` lists what is switched off too.
+/// Uses `cargo tree`, because `cargo metadata` also lists optional dependencies that are disabled.
 #[test]
-fn one_cryptographic_library_and_no_banned_one() {
+fn aws_lc_rs_is_used_and_no_banned_library_is() {
     let output = Command::new(env!("CARGO"))
         .args([
             "tree",
@@ -188,7 +189,7 @@ fn one_cryptographic_library_and_no_banned_one() {
 }
 
 #[test]
-fn everything_comes_from_the_registry() {
+fn all_dependencies_come_from_a_registry() {
     for package in metadata().packages {
         let Some(source) = package.source else { continue };
         assert!(source.repr.starts_with("registry+"), "{} comes from {source}", package.name);

@@ -1,4 +1,5 @@
-//! The rules of the tree, held by a test: who may use whom, what sans-IO crates may not know, sizes, leftovers.
+//! Enforces the repository's rules: allowed dependencies, no I/O in sans-IO crates, function lengths, no
+//! unfinished work, and documentation that matches the code.
 
 mod conformance;
 mod edges;

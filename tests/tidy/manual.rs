@@ -105,7 +105,7 @@ fn cluster_limits_have_the_documented_values() {
     for (name, description) in limits {
         let declaration = sources.split_once(&format!("pub const {}:", name.to_uppercase()));
         let value = declaration.and_then(|(_, rest)| rest.split_once(';')?.0.split_once("= "));
-        // The model test has a second value for some of them.
+        // Some constants have a second value for the model test.
         let value = value.and_then(|(_, value)| value.trim_start_matches("count!(").split(',').next());
         let actual = value.map(|value| value.replace('_', ","));
         assert_eq!(description.split(' ').next(), actual.as_deref(), "the value of `{name}`");
@@ -128,7 +128,7 @@ fn alerts_and_runbook_entries_match() {
     assert_eq!(entries, alerts, "docs/operations/monitoring.md needs one entry per alert, in the same order");
 }
 
-/// These functions take any decrease for a restart, so their results are wrong for gauges.
+/// These functions treat any decrease as a counter reset, so their results are wrong for gauges.
 #[test]
 fn alerts_and_dashboards_take_rates_only_of_counters() {
     let directory = root().join("deploy/observability");

@@ -1,4 +1,4 @@
-//! Edges between the modules of `revoq-broker`, so that no circle of imports comes back.
+//! Checks the dependencies between the modules of `revoq-broker`, to prevent import cycles.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,7 +9,7 @@ use syn::{Attribute, ItemMod, ItemUse, UseTree};
 use super::root;
 use super::sources::{read, tracked};
 
-/// Which of the others each module may use. Those that it may use stand above it.
+/// The modules that each module may use. Every module is listed after its dependencies.
 const EDGES: &[(&str, &[&str])] = &[
     ("cache", &[]),
     ("clock", &[]),
@@ -57,21 +57,21 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The roots of the library and of the program: what they declare or export is no edge.
+/// The crate roots of the library and the binary. Their declarations and re-exports are not dependencies.
 const ROOTS: &[&str] = &["lib", "main"];
 
-/// What the code of one file uses, tests aside.
+/// The top-level modules that one file uses, excluding its tests.
 struct Uses {
-    /// The module, from the root of the crate.
+    /// The module's path from the crate root.
     place: Vec<String>,
-    /// Names in the root of the crate.
+    /// The names that the file uses from the crate root.
     used: BTreeSet<String>,
 }
 
 impl Uses {
-    /// `None`: the file holds tests.
+    /// Returns `None` if the file contains only tests.
     fn of(source: &Path, file: &Path) -> Option<Uses> {
-        let module = file.strip_prefix(source).expect("it is in there").with_extension("");
+        let module = file.strip_prefix(source).expect("the file is in the source tree").with_extension("");
         let mut place: Vec<String> =
             module.iter().map(|name| name.to_str().expect("names are UTF-8").to_owned()).collect();
         place.pop_if(|name| name == "mod");
@@ -79,7 +79,7 @@ impl Uses {
             return None;
         }
         let mut uses = Uses { place, used: BTreeSet::new() };
-        uses.visit_file(&syn::parse_file(&read(file)).expect("it parses"));
+        uses.visit_file(&syn::parse_file(&read(file)).expect("the file parses"));
         Some(uses)
     }
 
@@ -138,7 +138,7 @@ fn is_for_tests(attributes: &[Attribute]) -> bool {
 }
 
 #[test]
-fn modules_of_the_broker_use_each_other_only_along_the_edges() {
+fn broker_modules_use_only_their_allowed_dependencies() {
     let source = root().join("broker-node/broker/src");
     let files = tracked(&[".rs"]).into_iter().filter(|path| path.starts_with(&source));
     let all: Vec<Uses> = files.filter_map(|file| Uses::of(&source, &file)).collect();
@@ -149,7 +149,7 @@ fn modules_of_the_broker_use_each_other_only_along_the_edges() {
             continue;
         }
         let allowed = EDGES.iter().find(|(of, _)| of == module).map(|(_, allowed)| *allowed);
-        let allowed = allowed.unwrap_or_else(|| panic!("{module}: give it a row in EDGES"));
+        let allowed = allowed.unwrap_or_else(|| panic!("add a row for {module} to EDGES"));
         for other in used.iter().filter(|other| *other != module) {
             assert!(allowed.contains(&other.as_str()), "{} may not use crate::{other}", place.join("::"));
         }
@@ -157,11 +157,11 @@ fn modules_of_the_broker_use_each_other_only_along_the_edges() {
 }
 
 #[test]
-fn no_edge_leads_up() {
+fn modules_are_listed_after_their_dependencies() {
     for (row, (module, allowed)) in EDGES.iter().enumerate() {
         for other in *allowed {
             let is_above = EDGES[..row].iter().any(|(above, _)| above == other);
-            assert!(is_above, "{module} may use {other}, which does not stand above it");
+            assert!(is_above, "{module} may use {other}, which is not listed before it in EDGES");
         }
     }
 }

@@ -1,14 +1,14 @@
-//! What the scripts of the tree must not do.
+//! Checks the repository's scripts.
 
 use std::process::Command;
 
 use crate::root;
 
-/// cargo names programs to their tests by `CARGO_BIN_EXE_NAME`, and names have dashes.
+/// Cargo passes the path of a binary to its tests in `CARGO_BIN_EXE_<name>`, and the name can contain dashes.
 #[test]
-fn the_compilers_wrapper_passes_every_variable_on() {
+fn the_rustc_wrapper_preserves_variables_with_dashes() {
     let mut wrapper = Command::new(root().join("deploy/rustc-after-rocksdb"));
-    let output = wrapper.env("WITH-DASH", "kept").arg("env").output().expect("bash is there");
+    let output = wrapper.env("WITH-DASH", "kept").arg("env").output().expect("bash is installed");
     let variables = String::from_utf8_lossy(&output.stdout);
     assert!(variables.lines().any(|line| line == "WITH-DASH=kept"), "{variables}");
 }

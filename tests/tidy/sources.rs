@@ -1,4 +1,4 @@
-//! Sizes of functions, and leftovers.
+//! Checks the source files for long functions, unfinished work, forbidden imports and unused files.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use syn::visit::Visit;
 
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// The files that git tracks or would track, with one of these endings.
+/// Returns the files that git tracks or would track and whose names end with one of `endings`.
 pub(crate) fn tracked(endings: &[&str]) -> Vec<PathBuf> {
     let root = super::root();
     let output = Command::new("git")
@@ -71,8 +71,8 @@ fn functions_are_short() {
 }
 
 #[test]
-fn nothing_is_left_over() {
-    // Spelt apart, so that this file does not find itself.
+fn no_unfinished_work_is_marked() {
+    // Each marker is split in two, so that this file does not match.
     let leftovers = [
         concat!("FIX", "ME"),
         concat!("TO", "DO"),
@@ -89,9 +89,9 @@ fn nothing_is_left_over() {
     }
 }
 
-/// A run must follow from its seed alone; only what counts seeds a second may look at a clock.
+/// A run must depend only on its seed. Only `seeds.rs`, which measures seeds per second, may read a clock.
 #[test]
-fn the_simulation_knows_no_input_and_output() {
+fn the_simulation_is_sans_io() {
     let beyond =
         ["tokio", "std::thread", "std::net", "std::fs", "HashMap", "HashSet", "SystemTime", "Instant::now"];
     let simulation = super::root().join("tests/simulation");
@@ -105,15 +105,15 @@ fn the_simulation_knows_no_input_and_output() {
     }
 }
 
-/// What an administrator can do does not depend on how it is asked for, and gRPC is one way of several.
+/// Administrative operations must be independent of the API that invokes them. gRPC is only one of several.
 #[test]
-fn operations_know_no_generated_types() {
+fn operations_use_no_protobuf_types() {
     let operations = super::root().join("control-plane/control/src/operations");
     let files: Vec<PathBuf> =
         tracked(&[".rs"]).into_iter().filter(|path| path.starts_with(&operations)).collect();
     assert!(files.len() > 20, "{files:?}");
     for path in files {
-        assert!(!read(&path).contains("v1::"), "{}: messages belong in `api`", path.display());
+        assert!(!read(&path).contains("v1::"), "{}: protobuf types belong in `api`", path.display());
     }
 }
 
@@ -124,8 +124,8 @@ fn every_module_file_is_used() {
         if ["lib", "main", "mod", "build"].contains(&name.as_str()) {
             continue;
         }
-        let folder = path.parent().expect("a file has a folder");
-        // Binaries, integration tests, benches and examples are roots of their own.
+        let folder = path.parent().expect("a file has a parent directory");
+        // Binaries, integration tests, benches and examples are crate roots.
         if ["bin", "tests", "benches", "examples"].iter().any(|root| folder.ends_with(root)) {
             continue;
         }

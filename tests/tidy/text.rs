@@ -1,4 +1,4 @@
-//! Documents: those that must be there, links inside them, and the two commands at the top of the README.
+//! Checks the required documents, their links, and the two commands at the top of the README.
 
 use super::root;
 use super::sources::{read, tracked};
@@ -7,7 +7,7 @@ const DOCUMENTS: &[&str] =
     &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "LICENSE"];
 
 #[test]
-fn the_root_documents_are_there() {
+fn the_root_documents_exist() {
     for document in DOCUMENTS {
         assert!(read(&root().join(document)).len() > 200, "{document} is missing or empty");
     }
@@ -22,25 +22,25 @@ fn the_readme_shows_the_two_commands_first() {
 }
 
 #[test]
-fn links_between_documents_lead_somewhere() {
+fn links_between_documents_resolve() {
     for path in tracked(&[".md"]) {
-        let folder = path.parent().expect("a file has a folder");
+        let folder = path.parent().expect("a file has a parent directory");
         for link in read(&path).split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if link.contains("://") || link.starts_with("mailto:") {
                 continue;
             }
             let (target, heading) = link.split_once('#').unwrap_or((link, ""));
             let target = if target.is_empty() { path.clone() } else { folder.join(target) };
-            assert!(target.exists(), "{}: {link} leads nowhere", path.display());
+            assert!(target.exists(), "{}: the target of {link} does not exist", path.display());
             let found = heading.is_empty() || headings(&read(&target)).any(|other| other == heading);
             assert!(found, "{}: there is no heading for {link}", path.display());
         }
     }
 }
 
-/// Documents and comments name them between backticks.
+/// Documents and comments refer to source files by name, in backticks.
 #[test]
-fn sources_that_texts_name_are_there() {
+fn referenced_source_files_exist() {
     let sources = tracked(&[".rs"]);
     for path in tracked(&[".rs", ".md"]) {
         let text = read(&path);
@@ -53,7 +53,7 @@ fn sources_that_texts_name_are_there() {
     }
 }
 
-/// The headings of a document, as links name them.
+/// Returns the link anchor of each heading in a document.
 fn headings(document: &str) -> impl Iterator<Item = String> {
     let headings = document.lines().filter(|line| line.starts_with('#'));
     headings.map(|line| {
@@ -63,10 +63,10 @@ fn headings(document: &str) -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn each_crate_stands_in_the_architecture_document() {
+fn the_architecture_document_mentions_every_crate() {
     let architecture = read(&root().join("ARCHITECTURE.md"));
     for manifest in tracked(&["Cargo.toml"]) {
-        let folder = manifest.parent().expect("a file has a folder");
+        let folder = manifest.parent().expect("a file has a parent directory");
         let folder =
             folder.strip_prefix(root()).expect("tracked files are below the root").display().to_string();
         assert!(architecture.contains(&folder), "ARCHITECTURE.md does not mention {folder}");

@@ -12,20 +12,20 @@ use crate::site::{STANDARDS, Site, message_at};
 use crate::wire::{frame, none, text};
 
 crate::cases!(
-    messages_for_an_absent_client,
-    unacknowledged_messages_come_again,
-    pubrel_comes_again,
-    what_was_refused_does_not_come_again,
-    a_qos_2_message_from_a_client_is_once,
-    identifiers_stay_taken,
-    what_waits_expires,
-    what_was_sent_does_not_expire,
-    a_member_of_a_group_completes_what_it_began,
+    messages_are_queued_for_an_offline_client,
+    unacknowledged_messages_are_resent,
+    pubrel_is_resent,
+    rejected_messages_are_not_resent,
+    inbound_qos_2_is_exactly_once_across_connections,
+    identifiers_stay_in_use_across_connections,
+    queued_messages_expire,
+    in_flight_messages_do_not_expire,
+    a_group_member_resumes_its_qos_2_exchange,
 );
 
 const V5: Version = Version::V5;
 
-async fn messages_for_an_absent_client(site: Site) -> Result<()> {
+async fn messages_are_queued_for_an_offline_client(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let connect = absent(&site, version, &topic).await?;
@@ -41,7 +41,7 @@ async fn messages_for_an_absent_client(site: Site) -> Result<()> {
             let got = raw.delivery().await?;
             let next = &mut due[usize::from(got.qos == QoS::ExactlyOnce)];
             let is_next = got.payload == next.to_string() && got.qos == qos(*next) && !got.dup;
-            ensure!(is_next, raw.failed("the next one, for the first time, at its QoS"));
+            ensure!(is_next, raw.failed("expected the next message, at its QoS and without DUP"));
             raw.acknowledge(&got).await?;
             *next += 2;
         }
@@ -52,7 +52,7 @@ async fn messages_for_an_absent_client(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn unacknowledged_messages_come_again(site: Site) -> Result<()> {
+async fn unacknowledged_messages_are_resent(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let connect = absent(&site, version, &topic).await?;
@@ -74,14 +74,14 @@ async fn unacknowledged_messages_come_again(site: Site) -> Result<()> {
             for expected in &sent {
                 let again = raw.delivery().await?;
                 let expected = Publish { dup: true, ..expected.clone() };
-                ensure!(again == expected, raw.failed("the same was expected, with DUP"));
+                ensure!(again == expected, raw.failed("expected the same message with DUP"));
                 if last {
                     raw.acknowledge(&again).await?;
                 }
             }
             let new = raw.delivery().await?;
             // It may have been in flight when the connection ended, so DUP may be set the first time too.
-            ensure!(new.payload == "new" && (new.dup || !last), raw.failed("then what waited"));
+            ensure!(new.payload == "new" && (new.dup || !last), raw.failed("expected the queued message"));
             raw.quiet().await?;
             raw.drop_connection().await;
         }
@@ -92,7 +92,7 @@ async fn unacknowledged_messages_come_again(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn pubrel_comes_again(site: Site) -> Result<()> {
+async fn pubrel_is_resent(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let connect = absent(&site, version, &topic).await?;
@@ -115,7 +115,7 @@ async fn pubrel_comes_again(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn what_was_refused_does_not_come_again(site: Site) -> Result<()> {
+async fn rejected_messages_are_not_resent(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let connect = absent(&site, V5, &topic).await?;
     let mut raw = join(&site, &connect, true).await?;
@@ -131,7 +131,7 @@ async fn what_was_refused_does_not_come_again(site: Site) -> Result<()> {
 }
 
 /// As the receiver, the broker remembers QoS 2 packet identifiers across connections.
-async fn a_qos_2_message_from_a_client_is_once(site: Site) -> Result<()> {
+async fn inbound_qos_2_is_exactly_once_across_connections(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let mut subscriber = site.subscriber(version, &topic, QoS::ExactlyOnce).await?;
@@ -161,7 +161,7 @@ async fn a_qos_2_message_from_a_client_is_once(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn identifiers_stay_taken(site: Site) -> Result<()> {
+async fn identifiers_stay_in_use_across_connections(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let connect = absent(&site, version, &topic).await?;
@@ -171,11 +171,11 @@ async fn identifiers_stay_taken(site: Site) -> Result<()> {
             let mut raw = join(&site, &connect, true).await?;
             for _ in 0..round {
                 let again = raw.delivery().await?;
-                ensure!(again.dup && used.contains(&again.packet_id), raw.failed("by its own identifier"));
+                ensure!(again.dup && used.contains(&again.packet_id), raw.failed("not a retransmission"));
             }
             publisher.publish(message_at(&topic, "x", QoS::AtLeastOnce)).await?;
             let new = raw.delivery().await?;
-            ensure!(!new.dup && used.insert(new.packet_id), raw.failed("an identifier of its own"));
+            ensure!(!new.dup && used.insert(new.packet_id), raw.failed("expected an unused identifier"));
             raw.drop_connection().await;
         }
     }
@@ -187,7 +187,7 @@ fn expiring(topic: &str, payload: &str, qos: QoS, expiry_s: u32) -> Publish {
     Publish { properties, ..message_at(topic, payload, qos) }
 }
 
-async fn what_waits_expires(site: Site) -> Result<()> {
+async fn queued_messages_expire(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let connect = absent(&site, V5, &topic).await?;
     let mut publisher = site.client(V5).await?;
@@ -195,12 +195,12 @@ async fn what_waits_expires(site: Site) -> Result<()> {
     publisher.publish(expiring(&topic, "in time", QoS::AtLeastOnce, 100)).await?;
     sleep(Duration::from_millis(2_500)).await;
     let mut raw = join(&site, &connect, true).await?;
-    let left = raw.take("in time").await?.properties.expiry_s.context("it expires")?;
-    ensure!((80..=98).contains(&left), raw.failed("two seconds have passed"));
+    let left = raw.take("in time").await?.properties.expiry_s.context("no expiry")?;
+    ensure!((80..=98).contains(&left), raw.failed("expected the expiry to be reduced by 2 s"));
     raw.quiet().await
 }
 
-async fn what_was_sent_does_not_expire(site: Site) -> Result<()> {
+async fn in_flight_messages_do_not_expire(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let connect = absent(&site, V5, &topic).await?;
     let mut raw = join(&site, &connect, true).await?;
@@ -210,11 +210,11 @@ async fn what_was_sent_does_not_expire(site: Site) -> Result<()> {
     sleep(Duration::from_millis(4_000)).await;
     let mut raw = join(&site, &connect, true).await?;
     let again = raw.take("x").await?;
-    ensure!(again.dup && again.packet_id == sent.packet_id, raw.failed("the same, with DUP"));
+    ensure!(again.dup && again.packet_id == sent.packet_id, raw.failed("expected a retransmission"));
     raw.quiet().await
 }
 
-async fn a_member_of_a_group_completes_what_it_began(site: Site) -> Result<()> {
+async fn a_group_member_resumes_its_qos_2_exchange(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let filter = format!("$share/g/{topic}");
     let connect = absent(&site, V5, &filter).await?;
@@ -227,6 +227,6 @@ async fn a_member_of_a_group_completes_what_it_began(site: Site) -> Result<()> {
     second.quiet().await?;
     let mut first = join(&site, &connect, true).await?;
     let again = first.take("x").await?;
-    ensure!(again.dup && again.packet_id == sent.packet_id, first.failed("the same, with DUP"));
+    ensure!(again.dup && again.packet_id == sent.packet_id, first.failed("expected a retransmission"));
     second.quiet().await
 }

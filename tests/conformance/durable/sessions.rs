@@ -15,14 +15,14 @@ use crate::wire::{frame, properties};
 crate::cases!(
     a_session_is_resumed,
     a_session_belongs_to_its_client_identifier,
-    a_clean_start_discards_it,
-    a_session_without_expiry_is_not_kept,
-    the_expiry_that_was_asked_for,
-    it_expires,
+    a_clean_start_discards_the_session,
+    a_session_without_expiry_is_not_persistent,
+    the_requested_expiry_is_granted,
+    an_offline_session_expires,
     disconnect_changes_the_expiry,
-    it_is_taken_over,
-    subscriptions_keep_their_terms,
-    retain_handling_knows_the_subscription,
+    a_takeover_resumes_the_session,
+    subscriptions_keep_their_options,
+    a_resumed_subscription_is_not_new_for_retain_handling,
 );
 
 const V5: Version = Version::V5;
@@ -54,7 +54,7 @@ async fn a_session_belongs_to_its_client_identifier(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_clean_start_discards_it(site: Site) -> Result<()> {
+async fn a_clean_start_discards_the_session(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let connect = absent(&site, version, &topic).await?;
@@ -72,7 +72,7 @@ async fn a_clean_start_discards_it(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_session_without_expiry_is_not_kept(site: Site) -> Result<()> {
+async fn a_session_without_expiry_is_not_persistent(site: Site) -> Result<()> {
     for asked in [None, Some(0)] {
         let mut connect = lasting(&site, V5);
         connect.properties.session_expiry_s = asked;
@@ -84,20 +84,20 @@ async fn a_session_without_expiry_is_not_kept(site: Site) -> Result<()> {
 }
 
 /// If the broker grants a shorter interval, as it may for a session that never expires, CONNACK reports it.
-async fn the_expiry_that_was_asked_for(site: Site) -> Result<()> {
+async fn the_requested_expiry_is_granted(site: Site) -> Result<()> {
     for asked in [LONG, u32::MAX] {
         let mut connect = lasting(&site, V5);
         connect.properties.session_expiry_s = Some(asked);
         let (raw, ack) = site.join(&connect).await?;
         let granted = ack.properties.session_expiry_s.unwrap_or(asked);
-        ensure!(granted == asked || granted > LONG, raw.failed("the interval that was asked for"));
+        ensure!(granted == asked || granted > LONG, raw.failed("the granted expiry is too short"));
         leave(raw).await?;
         join(&site, &connect, true).await?;
     }
     Ok(())
 }
 
-async fn it_expires(site: Site) -> Result<()> {
+async fn an_offline_session_expires(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut connect = lasting(&site, V5);
     connect.properties.session_expiry_s = Some(1);
@@ -134,7 +134,7 @@ async fn disconnect_changes_the_expiry(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn it_is_taken_over(site: Site) -> Result<()> {
+async fn a_takeover_resumes_the_session(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("t");
         let connect = lasting(&site, version);
@@ -148,7 +148,7 @@ async fn it_is_taken_over(site: Site) -> Result<()> {
         let again = second.take("x").await?;
         ensure!(
             again.dup && again.packet_id == unacknowledged.packet_id,
-            second.failed("the same, with DUP")
+            second.failed("expected the same identifier with DUP")
         );
         publisher.publish(message_at(&topic, "y", QoS::AtLeastOnce)).await?;
         second.take("y").await?;
@@ -156,7 +156,7 @@ async fn it_is_taken_over(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn subscriptions_keep_their_terms(site: Site) -> Result<()> {
+async fn subscriptions_keep_their_options(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let connect = lasting(&site, V5);
     let mut raw = join(&site, &connect, false).await?;
@@ -176,8 +176,8 @@ async fn subscriptions_keep_their_terms(site: Site) -> Result<()> {
     publisher.publish(Publish { retain: true, ..message_at(&topic, "x", QoS::ExactlyOnce) }).await?;
     let got = raw.take("x").await?;
     let ids: Vec<_> = id.into_iter().collect();
-    ensure!(got.qos == QoS::AtLeastOnce && got.retain, raw.failed("QoS 1 and RETAIN"));
-    ensure!(got.properties.subscription_ids == ids, raw.failed("the subscription's identifier"));
+    ensure!(got.qos == QoS::AtLeastOnce && got.retain, raw.failed("expected QoS 1 and RETAIN"));
+    ensure!(got.properties.subscription_ids == ids, raw.failed("expected the subscription identifier"));
     // The options also apply to messages that are queued while the client is offline.
     raw.drop_connection().await;
     publisher.publish(message_at(&topic, "y", QoS::AtLeastOnce)).await?;
@@ -185,12 +185,12 @@ async fn subscriptions_keep_their_terms(site: Site) -> Result<()> {
     let got = raw.take("y").await?;
     ensure!(
         got.properties.subscription_ids == ids && !got.retain,
-        raw.failed("the subscription's identifier")
+        raw.failed("expected the subscription identifier")
     );
     raw.quiet().await
 }
 
-async fn retain_handling_knows_the_subscription(site: Site) -> Result<()> {
+async fn a_resumed_subscription_is_not_new_for_retain_handling(site: Site) -> Result<()> {
     let topic = site.topic("t");
     let mut publisher = site.client(V5).await?;
     publisher.publish(Publish { retain: true, ..message_at(&topic, "x", QoS::AtLeastOnce) }).await?;

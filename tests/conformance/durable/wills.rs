@@ -13,10 +13,10 @@ use crate::wire::publish;
 
 crate::cases!(
     a_will_waits_for_its_delay,
-    a_will_is_void_when_the_client_is_back,
-    a_will_comes_with_the_end_of_the_session,
-    a_will_is_void_after_a_normal_disconnect,
-    a_will_before_mqtt_5_waits_for_nothing,
+    reconnecting_cancels_a_delayed_will,
+    a_delayed_will_is_published_when_the_session_ends,
+    a_normal_disconnect_discards_the_will,
+    an_mqtt_3_will_has_no_delay,
 );
 
 const V5: Version = Version::V5;
@@ -37,15 +37,15 @@ async fn a_will_waits_for_its_delay(site: Site) -> Result<()> {
     let gone = Instant::now();
     watcher.take("gone").await?;
     let after = gone.elapsed();
-    ensure!(after > Duration::from_millis(1_800), "the will came after {after:?}");
-    ensure!(after < Duration::from_secs(10), "the will came only after {after:?}");
+    ensure!(after > Duration::from_millis(1_800), "the will arrived too early, after {after:?}");
+    ensure!(after < Duration::from_secs(10), "the will arrived too late, after {after:?}");
     // The session still exists, but its will does not.
     let raw = join(&site, &Connect { will: None, ..connect }, true).await?;
     raw.drop_connection().await;
     watcher.quiet().await
 }
 
-async fn a_will_is_void_when_the_client_is_back(site: Site) -> Result<()> {
+async fn reconnecting_cancels_a_delayed_will(site: Site) -> Result<()> {
     let topic = site.topic("will");
     let mut watcher = site.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
     let connect = with_will(lasting(&site, V5), &topic, 4)?;
@@ -63,7 +63,7 @@ async fn a_will_is_void_when_the_client_is_back(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_will_comes_with_the_end_of_the_session(site: Site) -> Result<()> {
+async fn a_delayed_will_is_published_when_the_session_ends(site: Site) -> Result<()> {
     let topic = site.topic("will");
     let mut watcher = site.subscriber(V5, &topic, QoS::AtLeastOnce).await?;
     let mut connect = with_will(lasting(&site, V5), &topic, LONG)?;
@@ -71,12 +71,12 @@ async fn a_will_comes_with_the_end_of_the_session(site: Site) -> Result<()> {
     join(&site, &connect, false).await?.drop_connection().await;
     let gone = Instant::now();
     watcher.take("gone").await?;
-    ensure!(gone.elapsed() > Duration::from_millis(800), "it came after {:?}", gone.elapsed());
+    ensure!(gone.elapsed() > Duration::from_millis(800), "the will arrived after only {:?}", gone.elapsed());
     join(&site, &connect, false).await?;
     Ok(())
 }
 
-async fn a_will_is_void_after_a_normal_disconnect(site: Site) -> Result<()> {
+async fn a_normal_disconnect_discards_the_will(site: Site) -> Result<()> {
     for version in STANDARDS {
         let topic = site.topic("will");
         let mut watcher = site.subscriber(version, &topic, QoS::AtLeastOnce).await?;
@@ -88,7 +88,7 @@ async fn a_will_is_void_after_a_normal_disconnect(site: Site) -> Result<()> {
     Ok(())
 }
 
-async fn a_will_before_mqtt_5_waits_for_nothing(site: Site) -> Result<()> {
+async fn an_mqtt_3_will_has_no_delay(site: Site) -> Result<()> {
     let topic = site.topic("will");
     let mut watcher = site.subscriber(Version::V311, &topic, QoS::AtMostOnce).await?;
     let connect = with_will(lasting(&site, Version::V311), &topic, 0)?;

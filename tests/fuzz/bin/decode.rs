@@ -2,7 +2,7 @@
 #![no_main]
 
 #[path = "../targets/mod.rs"]
-#[expect(dead_code, reason = "the others have programs of their own")]
+#[expect(dead_code, reason = "each binary uses only one target")]
 mod targets;
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

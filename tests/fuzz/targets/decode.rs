@@ -20,8 +20,8 @@ pub(super) fn run(data: &[u8]) -> Outcome {
     loop {
         match peek(stream, limit) {
             Ok(Peek::Need(more)) => {
-                assert!(more > 0, "asks for nothing");
-                assert!(stream.len() + more <= (limit as usize).max(5), "asks for {more} more than {limit}");
+                assert!(more > 0, "`peek` requested zero bytes");
+                assert!(stream.len() + more <= (limit as usize).max(5), "{more} more bytes exceed {limit}");
                 break;
             }
             Ok(Peek::Frame(len)) => {
@@ -52,8 +52,8 @@ fn read(frame: &[u8], version: Version, outcome: &mut Outcome) {
     };
     bounded(&packet, &frame);
     let mut out = BytesMut::new();
-    encode(&packet, own, &mut out).expect("what was read is legal");
-    assert_eq!(decode(out.freeze(), own), Ok(packet), "reads otherwise when it is written");
+    encode(&packet, own, &mut out).expect("a decoded packet can be encoded");
+    assert_eq!(decode(out.freeze(), own), Ok(packet), "re-encoding changed the packet");
 }
 
 /// Checks that slices lie within the frame, and that lists have no more items than the frame could encode.
@@ -61,7 +61,7 @@ fn bounded(packet: &Packet, frame: &Bytes) {
     let range = frame.as_ptr_range();
     let within = |bytes: &[u8]| {
         let part = bytes.as_ptr_range();
-        assert!(bytes.is_empty() || (range.start <= part.start && part.end <= range.end), "beyond the frame");
+        assert!(bytes.is_empty() || (range.start <= part.start && part.end <= range.end), "out of bounds");
     };
     let len = frame.len();
     match packet {

@@ -12,7 +12,7 @@ use revoq_routing::stable_hash;
 use super::input::{Input, Outcome};
 
 #[path = "../../../broker-node/mqtt/tests/codec/generate.rs"]
-#[expect(dead_code, reason = "the codec's own tests use all of it")]
+#[expect(dead_code, reason = "only the codec's own tests use every generator")]
 mod generate;
 
 /// The first byte selects the version, and the rest seeds the generator's RNG. The bytes cannot be used as
@@ -26,7 +26,7 @@ pub(super) fn run(data: &[u8]) -> Outcome {
     let Ok(tree) = generate::packet(version).new_tree(&mut runner) else { return outcome };
     let packet = tree.current();
     let mut out = BytesMut::new();
-    encode(&packet, version, &mut out).expect("a legal packet");
+    encode(&packet, version, &mut out).expect("the generated packet is valid");
     let frame = out.freeze();
     assert_eq!(peek(&frame, u32::MAX), Ok(Peek::Frame(frame.len())));
     outcome.note((discriminant(&packet), version.is_v5(), frame.len() / 16));

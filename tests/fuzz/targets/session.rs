@@ -59,7 +59,7 @@ pub(super) fn run(data: &[u8]) -> Outcome {
     side.session.handle_eof(side.now);
     side.drain();
     side.check();
-    assert!(side.session.is_closed(), "the end of the stream ends it");
+    assert!(side.session.is_closed(), "the session is still open after EOF");
     side.outcome
 }
 
@@ -197,7 +197,7 @@ impl Side {
             is_mapped: kind & 0x80 != 0,
         };
         let message = Arc::new(Message::new(publish, self.now));
-        let delivery = Delivery::new(&message, &terms, false).expect("not the client's own");
+        let delivery = Delivery::new(&message, &terms, false).expect("No Local does not apply");
         self.session.handle_delivery(self.now, &delivery);
     }
 
@@ -215,7 +215,7 @@ impl Side {
     fn look(&mut self, mut written: Bytes) {
         while !written.is_empty() {
             let Ok(Peek::Frame(len)) = peek(&written, u32::MAX) else {
-                panic!("no whole packet: {written:02x?}")
+                panic!("incomplete packet: {written:02x?}")
             };
             let frame = written.split_to(len);
             let is_its = |version: &Version| self.version.is_none_or(|own| own == *version);
@@ -234,7 +234,7 @@ impl Side {
             }
             let mut is_quiet = true;
             while let Some(output) = self.session.poll_output() {
-                assert_eq!(self.closed, 0, "an output after the last: {output:?}");
+                assert_eq!(self.closed, 0, "output after the session closed: {output:?}");
                 is_quiet = false;
                 self.outcome.note(discriminant(&output));
                 self.take(output);
@@ -243,7 +243,7 @@ impl Side {
                 return;
             }
         }
-        panic!("outputs without end");
+        panic!("the session produces output endlessly");
     }
 
     fn take(&mut self, output: Output) {
@@ -259,7 +259,7 @@ impl Side {
                 self.unsubscribes.push((stream, packet_id, filters.len()));
             }
             Output::Sending(_) | Output::Received(_) | Output::Released(_) => {
-                panic!("no log stores these messages: {output:?}")
+                panic!("unexpected output without a message log: {output:?}")
             }
             Output::Closed(reason) => {
                 self.closed += 1;
@@ -270,10 +270,10 @@ impl Side {
 
     fn check(&mut self) {
         let (held, waiting) = (self.session.write_buffer().len(), self.input.len());
-        assert!(held <= 2 * WRITE_HIGH + 2 * PACKET_MAX as usize, "{held} bytes for the client");
-        assert_eq!(self.closed, usize::from(self.session.is_closed()), "closed exactly once");
+        assert!(held <= 2 * WRITE_HIGH + 2 * PACKET_MAX as usize, "{held} bytes are buffered for the client");
+        assert_eq!(self.closed, usize::from(self.session.is_closed()), "the session must close exactly once");
         if self.session.is_closed() {
-            assert_eq!((self.session.next_timeout(), waiting), (None, 0), "nothing more is expected");
+            assert_eq!((self.session.next_timeout(), waiting), (None, 0), "timer or input left after close");
         }
         self.outcome.note((held / 128, self.session.wants_bytes()));
     }

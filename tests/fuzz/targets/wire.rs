@@ -76,7 +76,7 @@ fn session(bytes: &Bytes, outcome: &mut Outcome) -> Result<(), WireError> {
     for (filter, terms) in &mut again.subscriptions {
         *terms = session.subscriptions[filter];
     }
-    assert_eq!(again, session, "it is another one now");
+    assert_eq!(again, session, "the round trip changed the session");
     Ok(())
 }
 
@@ -90,5 +90,5 @@ fn note(message: &Message, outcome: &mut Outcome) {
 fn check_form(bytes: &Bytes, rest: &Bytes, encode: impl FnOnce(&mut BytesMut)) {
     let mut out = BytesMut::new();
     encode(&mut out);
-    assert_eq!(out, bytes[..bytes.len() - rest.len()], "a value with two forms");
+    assert_eq!(out, bytes[..bytes.len() - rest.len()], "the value has two encodings");
 }

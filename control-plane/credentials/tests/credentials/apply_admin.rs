@@ -33,7 +33,7 @@ fn initialize_comes_first_and_once() {
     assert_eq!(plane.view.ticket_keys(), Some(&SealedTicketKeys(vec![3])));
     let counts = plane.counts();
     assert_eq!((counts.tenants, counts.nodes, counts.administrators), (1, 1, 1));
-    assert_eq!(query::cluster(&plane.store).expect("reads").expect("is there").name, "plant");
+    assert_eq!(query::cluster(&plane.store).expect("reads").expect("exists").name, "plant");
     assert_eq!(refused(&mut plane, initialize()), "exists: cluster `plant` exists already; join it instead");
 }
 
@@ -73,7 +73,7 @@ fn authorities() {
     let mut plane = Plane::new();
     plane.run(Operation::CreateTenant { name: name("t1") }).expect("creates");
     let created = query::authority(&plane.store, &TenantName::default(), &name("ca")).expect("reads");
-    let created = created.expect("is there");
+    let created = created.expect("exists");
     assert_eq!(plane.view.authorities().next(), Some(&AuthorityView::from(&created)));
     assert!(plane.view.authorities().all(|authority| authority.signs));
     assert!(
@@ -109,7 +109,7 @@ fn devices() {
     plane.run(create_device("default", "d1", &[("site", "north"), ("line", "")])).expect("creates");
     assert_eq!(plane.last_entry().detail, "line= site=north");
     assert_eq!(plane.changes(), []);
-    assert!(plane.event.is_some(), "whoever watches sees it");
+    assert!(plane.event.is_some(), "watchers receive an event");
     assert!(refused(&mut plane, create_device("default", "d1", &[])).contains("device `default/d1` exists"));
     plane.transition(Selector::Tenant(TenantName::default()), REVOKE).expect("revokes");
     assert!(refused(&mut plane, create_device("default", "d2", &[])).contains("tenant default is revoked"));
@@ -139,19 +139,19 @@ fn joining() {
     );
     plane.run(join(2, "replica-2", NodeKind::Replica, 30)).expect("joins");
     let found = query::node_by_fingerprint(&plane.store, &Fingerprint([30; 32])).expect("reads");
-    assert_eq!(found.expect("is there").name, name("replica-2"));
+    assert_eq!(found.expect("exists").name, name("replica-2"));
     assert_eq!(query::nodes(&plane.store).expect("reads").len(), 9);
 
     plane.time = START.plus(DAY);
     assert!(refused(&mut plane, join(3, "b3", NodeKind::Broker, 40)).contains("expired at 2026-01-02T"));
     let late = JoinToken { expires: START.plus(2 * DAY), ..token(4, NodeKind::Broker, None) };
     plane.run(Operation::CreateJoinToken { token: late }).expect("creates");
-    assert_eq!(query::join_tokens(&plane.store).expect("reads").len(), 1, "expired ones are forgotten");
+    assert_eq!(query::join_tokens(&plane.store).expect("reads").len(), 1, "expired tokens are pruned");
     assert_eq!(plane.counts().join_tokens, 1);
 }
 
 #[test]
-fn tokens_that_cannot_be() {
+fn invalid_join_tokens_are_refused() {
     let mut plane = Plane::new();
     for (token, text) in [
         (token(1, NodeKind::Broker, Some(0)), "give at least 1"),
@@ -183,7 +183,7 @@ fn removing_nodes() {
     assert!(refused(&mut plane, Operation::RemoveNode { node: NodeId(2) }).contains("there is no node `2`"));
     assert_eq!(query::node_by_fingerprint(&plane.store, &Fingerprint([10; 32])).expect("reads"), None);
     let outcome = plane.run(join(1, "b1", NodeKind::Broker, 11)).expect("joins");
-    assert_eq!(outcome.node, Some(NodeId(3)), "numbers are never used twice");
+    assert_eq!(outcome.node, Some(NodeId(3)), "node ids are never reused");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn administrators() {
     let expired =
         Administrator { not_after: START.minus(1), ..administrator("adam", Role::Administrator, 4) };
     plane.run(add(expired)).expect("adds");
-    assert_eq!(refused(&mut plane, remove("root")), last, "one that has expired does not count");
+    assert_eq!(refused(&mut plane, remove("root")), last, "an expired administrator does not count");
     let token = Administrator { shows: Some(Shown::Token), ..administrator("ci", Role::Administrator, 6) };
     plane.run(add(token)).expect("adds");
     assert_eq!(refused(&mut plane, remove("root")), last, "nor does one without a certificate");
@@ -215,7 +215,7 @@ fn administrators() {
         query::administrator_by_fingerprint(&plane.store, &Fingerprint([number; 32])).expect("reads")
     };
     assert_eq!(by(1), None);
-    assert_eq!(by(5).expect("is there").role, Role::Administrator);
+    assert_eq!(by(5).expect("exists").role, Role::Administrator);
     assert_eq!(query::administrators(&plane.store).expect("reads").len(), 2);
 }
 

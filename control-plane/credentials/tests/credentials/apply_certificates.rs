@@ -1,4 +1,4 @@
-//! Adding certificates, their use, their deletion, their expiry.
+//! Adding, using, deleting and pruning certificates.
 
 use revoq_credentials::limits::DENIED_AFTER_EXPIRY_MS;
 use revoq_credentials::*;
@@ -22,7 +22,7 @@ fn issuing() {
     assert_eq!((outcome.changed, outcome.certificate), (1, Some(new.id)));
     assert_eq!(plane.changes(), [Change::Registered(new.fingerprint)]);
     assert_eq!(plane.verdict(&new), Verdict::Allow);
-    let row = plane.certificate(&new).expect("is there");
+    let row = plane.certificate(&new).expect("exists");
     assert_eq!((row.status, row.issued, row.revision), (Status::INACTIVE, plane.time, plane.revision));
     assert_eq!((row.der, row.first_used, row.last_used), (new.der.clone(), None, None));
     let device = query::device(&plane.store, &new.tenant, &new.device).expect("reads").expect("was created");
@@ -32,7 +32,7 @@ fn issuing() {
 }
 
 #[test]
-fn certificates_that_cannot_be() {
+fn invalid_certificates_are_refused() {
     let mut plane = Plane::new();
     let good = certificate("default", "d1", 1, Some("ca"), plane.time);
     for (new, text) in [
@@ -71,13 +71,13 @@ fn duplicates() {
     let leaf = NewCertificate { serial: new.serial.clone(), ..certificate("default", "d1", 2, None, START) };
     let twin = NewCertificate { serial: new.serial.clone(), ..certificate("default", "d1", 3, None, START) };
     plane.run(add(&leaf)).expect("a leaf may have any serial number");
-    plane.run(add(&twin)).expect("and a twin");
+    plane.run(add(&twin)).expect("two leaves may share a serial number");
     plane.transition(Selector::Id(new.id), Transition::Delete).expect("deletes");
     assert!(refused(&mut plane, &other_id).contains("it was deleted and stays denied until it expires"));
 }
 
 #[test]
-fn owners_that_are_denied() {
+fn adding_under_a_denied_authority_or_device() {
     let mut plane = Plane::new();
     let new = certificate("default", "d1", 1, Some("ca"), plane.time);
     plane.transition(authority_selector("ca"), Transition::Suspend).expect("suspends");
@@ -95,7 +95,7 @@ fn owners_that_are_denied() {
 }
 
 #[test]
-fn use_makes_active() {
+fn first_use_activates_a_certificate() {
     let mut plane = Plane::new();
     let (one, two) = (plane.add("d1", 1, Some("ca")), plane.add("d1", 2, None));
     let usage = |time| Operation::RecordUsage {
@@ -107,7 +107,7 @@ fn use_makes_active() {
     let outcome = plane.run(usage(ahead)).expect("records");
     assert_eq!((outcome.changed, outcome.unchanged), (2, 2));
     assert_eq!(plane.event, None);
-    let row = plane.certificate(&one).expect("is there");
+    let row = plane.certificate(&one).expect("exists");
     assert_eq!(row.status, Status::ACTIVE);
     assert_eq!(
         (row.first_used, row.last_used),
@@ -123,7 +123,7 @@ fn use_makes_active() {
     assert_eq!(plane.run(usage(plane.time)).expect("records").changed, 0, "within the resolution");
     plane.time = START.plus(DAY);
     assert_eq!(plane.run(usage(plane.time)).expect("records").changed, 2);
-    let row = plane.certificate(&one).expect("is there");
+    let row = plane.certificate(&one).expect("exists");
     assert_eq!((row.first_used, row.last_used), (Some(START.plus(10_000)), Some(plane.time)));
     assert_eq!(row.revision, activated, "not a change of state");
     assert_eq!(plane.last_entry(), entry, "a time of use alone is not audited");
@@ -147,7 +147,7 @@ fn a_deleted_certificate_of_an_authority_stays_denied() {
     let new = plane.add("d1", 1, Some("ca"));
     plane.transition(Selector::Id(new.id), Transition::Delete).expect("deletes");
     assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Certificate(State::Deleted)));
-    assert_eq!(plane.state(&new), State::Deleted, "it can be shown why");
+    assert_eq!(plane.state(&new), State::Deleted, "the row remains to explain the denial");
     let counts = plane.counts();
     assert_eq!((counts.certificates, counts.denied, counts.devices), (0, 1, 1));
     assert!(query::certificates_of_device(&plane.store, &new.tenant, &new.device).expect("reads").is_empty());
@@ -156,20 +156,20 @@ fn a_deleted_certificate_of_an_authority_stays_denied() {
 }
 
 #[test]
-fn a_deleted_leaf_is_gone_but_kept_out() {
+fn a_deleted_registered_certificate_is_removed_but_stays_denied() {
     let mut plane = Plane::new();
     let new = plane.add("d1", 1, None);
     plane.transition(Selector::Fingerprint(new.fingerprint), Transition::Delete).expect("deletes");
     assert_eq!(plane.certificate(&new), None, "a look-up finds nothing");
     assert_eq!(plane.affected, [Affected::Credential(new.fingerprint)]);
     assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Certificate(State::Deleted)), "for live sessions");
-    plane.run(add(&new)).expect("registers it anew");
+    plane.run(add(&new)).expect("registers it again");
     assert_eq!(plane.changes(), [Change::Allowed(new.fingerprint), Change::Registered(new.fingerprint)]);
     assert_eq!(plane.verdict(&new), Verdict::Allow);
 }
 
 #[test]
-fn what_has_long_expired_is_forgotten() {
+fn denials_are_pruned_long_after_expiry() {
     let mut plane = Plane::new();
     let deleted = plane.add("d1", 1, Some("ca"));
     let revoked = plane.add("d1", 2, Some("ca"));
@@ -185,14 +185,14 @@ fn what_has_long_expired_is_forgotten() {
     assert_eq!(plane.counts().denied, 0);
     assert_eq!(plane.view.denied_len(), 0);
     assert_eq!(plane.certificate(&deleted), None);
-    assert_eq!(plane.state(&revoked), State::Revoked, "what was not deleted stays");
+    assert_eq!(plane.state(&revoked), State::Revoked, "a revoked row is not pruned");
     for new in [deleted, revoked, leaf] {
         assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Expired));
     }
 }
 
 #[test]
-fn forgetting_reaches_brokers_also_when_nothing_else_changed() {
+fn pruning_produces_an_event_even_if_nothing_else_changed() {
     let mut plane = Plane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let other = plane.add("d2", 2, Some("ca"));

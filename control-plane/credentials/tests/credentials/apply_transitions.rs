@@ -4,7 +4,7 @@ use revoq_credentials::*;
 
 use crate::support::*;
 
-/// Each legal and illegal pair through `apply`: outcome, row, event and verdict agree.
+/// Applies every transition to every state, and checks that the outcome, row, event and verdict agree.
 #[test]
 fn every_pair_for_a_certificate() {
     let paths: [&[Transition]; 5] =
@@ -21,9 +21,9 @@ fn every_pair_for_a_certificate() {
             for step in *path {
                 plane.transition(Selector::Id(new.id), *step).expect("legal");
             }
-            let before = plane.certificate(&new).expect("is there").status;
+            let before = plane.certificate(&new).expect("exists").status;
             let result = plane.transition(Selector::Id(new.id), transition);
-            let after = plane.certificate(&new).expect("is there").status;
+            let after = plane.certificate(&new).expect("exists").status;
             match before.apply(transition) {
                 Ok(expected) => {
                     assert_eq!(result.expect("legal").changed, 1);
@@ -89,19 +89,19 @@ fn deleting_a_device_deletes_its_certificates() {
     assert!(matches!(plane.transition(label, Transition::Suspend), Err(Refusal::NotFound { .. })));
     let counts = plane.counts();
     assert_eq!((counts.devices, counts.certificates, counts.denied), (0, 0, 2));
-    // The name is free again, and what it owned before does not come back with it.
+    // The name can be reused, but the new device does not inherit the old certificates.
     plane.run(create_device("default", "d1", &[])).expect("creates");
     plane.transition(device("d1"), Transition::Suspend).expect("suspends");
     assert_eq!(plane.verdict(&one), Verdict::Deny(Cause::Certificate(State::Deleted)));
 }
 
 #[test]
-fn an_authority_is_changed_as_such() {
+fn an_authority_transition_is_a_single_change() {
     let mut plane = Plane::new();
     let new: Vec<_> = (0..5).map(|number| plane.add("d1", number, Some("ca"))).collect();
     let leaf = plane.add("d1", 9, None);
     let outcome = plane.transition(authority_selector("ca"), Transition::Suspend).expect("suspends");
-    assert_eq!(outcome.changed, 5, "those below it");
+    assert_eq!(outcome.changed, 5, "the authority's certificates are counted");
     assert_eq!(plane.changes().len(), 1, "in one change");
     let affected = Affected::Certificates(TenantName::default());
     assert_eq!(plane.affected, [affected]);
@@ -121,7 +121,7 @@ fn an_authority_is_changed_as_such() {
 }
 
 #[test]
-fn a_tenant_is_changed_as_such() {
+fn a_tenant_transition_applies_to_the_whole_tenant() {
     let mut plane = Plane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let tenant = Selector::Tenant(TenantName::default());
@@ -141,7 +141,7 @@ fn a_tenant_is_changed_as_such() {
 }
 
 #[test]
-fn a_tenant_with_something_in_it_is_not_deleted() {
+fn a_non_empty_tenant_cannot_be_deleted() {
     let mut plane = Plane::new();
     let tenant = Selector::Tenant(name("t1"));
     plane.run(Operation::CreateTenant { name: name("t1") }).expect("creates");
@@ -161,7 +161,7 @@ fn a_tenant_with_something_in_it_is_not_deleted() {
 }
 
 #[test]
-fn what_is_not_there_is_named() {
+fn not_found_errors_name_the_missing_object() {
     let mut plane = Plane::new();
     let tenant = TenantName::default();
     for (selector, text) in [
@@ -178,7 +178,7 @@ fn what_is_not_there_is_named() {
             "there is no credential of `label site=north of tenant default`",
         ),
     ] {
-        let refusal = plane.transition(selector, Transition::Suspend).expect_err("is not there");
+        let refusal = plane.transition(selector, Transition::Suspend).expect_err("does not exist");
         assert_eq!((refusal.code(), refusal.to_string().as_str()), ("not_found", text));
     }
 }

@@ -23,13 +23,13 @@ fn a_chain_verifies_from_any_entry() {
         assert_eq!(verify(&entries[first..]), Ok(()));
     }
     let mut verifier = Verifier::new();
-    entries.iter().try_for_each(|entry| verifier.check(entry)).expect("sound");
-    let last = entries.last().expect("some");
+    entries.iter().try_for_each(|entry| verifier.check(entry)).expect("the chain is intact");
+    let last = entries.last().expect("not empty");
     assert_eq!(verifier.last(), Some((last.number, last.hash)));
 }
 
 #[test]
-fn tampering_is_found() {
+fn tampering_is_detected() {
     let (_, entries) = chain();
     let changes: [fn(&mut AuditEntry); 9] = [
         |entry| entry.revision.0 += 1,
@@ -63,7 +63,7 @@ fn tampering_is_found() {
 }
 
 #[test]
-fn the_bytes_of_the_hash_stay() {
+fn the_hash_is_stable() {
     let entry = AuditEntry {
         record: None,
         number: 1,
@@ -79,7 +79,7 @@ fn the_bytes_of_the_hash_stay() {
         previous_hash: [0; 32],
         hash: [0; 32],
     };
-    // printf 'revoq-audit-1\n' and the fields as the module says, through sha256sum.
+    // The `sha256sum` of `revoq-audit-1\n` followed by the fields, as the `audit` module documents them.
     assert_eq!(
         Fingerprint(hash(&entry)).to_string(),
         "e83cf840e1f1356f2e31fae595fc33ba656f735fee34af1c6d4ac6f651e00c39"
@@ -105,7 +105,7 @@ fn entries_say_who_what_and_why() {
 }
 
 #[test]
-fn a_recorded_refusal_is_an_entry_and_nothing_else() {
+fn a_recorded_refusal_only_adds_an_audit_entry() {
     let mut plane = Plane::new();
     let operation = Operation::RecordRefusal {
         action: "authority.create".to_owned(),
@@ -116,7 +116,7 @@ fn a_recorded_refusal_is_an_entry_and_nothing_else() {
     plane.run(operation).expect("is recorded");
     let entry = plane.last_entry();
     assert_eq!((entry.action.as_str(), entry.outcome.as_str()), ("authority.create", "permission_denied"));
-    assert_eq!(entry.detail.len(), limits::AUDIT_TEXT_BYTES_MAX, "long texts are cut");
+    assert_eq!(entry.detail.len(), limits::AUDIT_TEXT_BYTES_MAX, "long text is truncated");
     assert_eq!(plane.event, None);
 }
 

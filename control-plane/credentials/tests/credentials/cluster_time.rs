@@ -19,7 +19,7 @@ struct Replica {
     stored: Option<Checkpoint>,
 }
 
-/// Replicas and the true time. The first `voters` of them vote.
+/// Simulated replicas and the true time. The first `voters` replicas are voters.
 struct World {
     now: u64,
     voters: usize,
@@ -47,7 +47,7 @@ impl World {
         Clocks { wall: Millis(self.now.saturating_add_signed(error)), monotonic: self.now - booted }
     }
 
-    /// One round of replica `n`, in which the voters that it `reaches` respond.
+    /// Runs one round of clock readings on replica `n`. Only the voters that it `reaches` respond.
     fn exchange(&mut self, n: usize, reaches: impl Fn(usize) -> bool) {
         let local = self.clocks(n);
         let reading = |peer: usize| {
@@ -86,7 +86,7 @@ impl World {
         self.replicas[n].time.accept(local);
     }
 
-    /// By how much the stamp of replica `n` is ahead of the true time.
+    /// Returns how far the timestamp of replica `n` is ahead of the true time, in milliseconds.
     fn error(&self, n: usize) -> i64 {
         self.replicas[n].time.stamp(self.clocks(n)).0.cast_signed() - self.now.cast_signed()
     }
@@ -173,7 +173,7 @@ fn growing_and_shrinking_keep_the_time_whichever_clock_is_wrong() {
         let mut world = World::new(1);
         world.replicas[0].error = first;
         world.add(second);
-        // A learner, a second voter, and alone again.
+        // The new replica is a learner, then a second voter, and then not a voter again.
         for voters in [1, 2, 1] {
             world.voters = voters;
             world.run(SECOND);
@@ -244,10 +244,10 @@ fn a_long_downtime_expires_credentials_at_once_and_prunes_after_an_operator_conf
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// The faulty clock gets this error.
+    /// Sets the error of the faulty clock.
     Jump(i64),
     Wait(u64),
-    /// A round in which the replica reaches the peers of a bit mask.
+    /// A round in which the replica reaches only the peers in the bit mask.
     Exchange(usize, u8),
     Restart(usize),
     Reboot(usize, u64),

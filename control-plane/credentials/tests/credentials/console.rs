@@ -29,10 +29,10 @@ fn is_open(plane: &Plane, cookie: &Fingerprint) -> bool {
 }
 
 #[test]
-fn a_link_lets_one_browser_in_once() {
+fn a_link_signs_in_one_browser_once() {
     let mut plane = Plane::new();
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
-    plane.run(redeem(LINK, COOKIE, START.plus(8 * 60 * MINUTE))).expect("lets in");
+    plane.run(redeem(LINK, COOKIE, START.plus(8 * 60 * MINUTE))).expect("signs in");
     assert!(is_open(&plane, &COOKIE) && !is_open(&plane, &LINK));
     assert_eq!(plane.last_entry().subject, "administrator root");
     for link in [LINK, COOKIE, Fingerprint([13; 32])] {
@@ -45,7 +45,7 @@ fn a_link_lets_one_browser_in_once() {
 }
 
 #[test]
-fn a_link_ends_after_its_time() {
+fn a_link_expires() {
     let mut plane = Plane::new();
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
     plane.time = START.plus(MINUTE + 1);
@@ -53,41 +53,41 @@ fn a_link_ends_after_its_time() {
 }
 
 #[test]
-fn a_browser_is_out_when_nobody_uses_it_and_at_its_end() {
+fn a_sign_in_ends_at_its_idle_timeout_or_expiry() {
     let mut plane = Plane::new();
     let end = START.plus(8 * 60 * MINUTE);
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
-    plane.run(redeem(LINK, COOKIE, end)).expect("lets in");
+    plane.run(redeem(LINK, COOKIE, end)).expect("signs in");
     let note = || sign_in(SignInStep::Use { cookie: COOKIE });
     while plane.time < end {
         plane.time = plane.time.plus(IDLE_MS);
-        assert_eq!(plane.run_unchecked(note()).expect("notes").changed, 1);
-        assert_eq!(plane.run_unchecked(note()).expect("notes").unchanged, 1, "not twice in a minute");
+        assert_eq!(plane.run_unchecked(note()).expect("records").changed, 1);
+        assert_eq!(plane.run_unchecked(note()).expect("records").unchanged, 1, "at most once a minute");
     }
     assert!(is_open(&plane, &COOKIE));
     plane.time = end.plus(1);
-    assert!(!is_open(&plane, &COOKIE), "in use, and over");
-    assert_eq!(plane.run_unchecked(note()).expect("notes").unchanged, 1);
+    assert!(!is_open(&plane, &COOKIE), "expired despite being in use");
+    assert_eq!(plane.run_unchecked(note()).expect("records").unchanged, 1);
 
     plane.run(offer(LINK, plane.time.plus(MINUTE))).expect("offers");
-    plane.run(redeem(LINK, COOKIE, plane.time.plus(8 * 60 * MINUTE))).expect("lets in");
+    plane.run(redeem(LINK, COOKIE, plane.time.plus(8 * 60 * MINUTE))).expect("signs in");
     plane.time = plane.time.plus(IDLE_MS + 1);
-    assert!(!is_open(&plane, &COOKIE), "nobody used it");
-    assert_eq!(plane.run_unchecked(note()).expect("notes").unchanged, 1, "and that does not bring it back");
+    assert!(!is_open(&plane, &COOKIE), "the idle timeout has passed");
+    assert_eq!(plane.run_unchecked(note()).expect("records").unchanged, 1, "use does not revive it");
     assert!(!is_open(&plane, &COOKIE));
 }
 
 #[test]
-fn who_is_no_administrator_gets_no_link() {
+fn only_administrators_get_a_link() {
     let mut plane = Plane::new();
     let certificate = Fingerprint([9; 32]);
     let offer = SignInStep::Offer { link: LINK, certificate, not_after: START.plus(MINUTE) };
     plane.run(sign_in(offer)).expect_err("nobody has that certificate");
-    plane.run(offer_of_olga()).expect_err("not yet");
+    plane.run(offer_of_olga()).expect_err("not an administrator yet");
     plane.run(Operation::AddAdministrator { administrator: olga() }).expect("adds");
     plane.run(offer_of_olga()).expect("offers");
     plane.run(Operation::RemoveAdministrator { name: name("olga") }).expect("removes");
-    plane.run(redeem(LINK, COOKIE, START.plus(MINUTE))).expect_err("she is gone");
+    plane.run(redeem(LINK, COOKIE, START.plus(MINUTE))).expect_err("the administrator was removed");
 }
 
 fn olga() -> Administrator {
@@ -100,7 +100,7 @@ fn offer_of_olga() -> Operation {
 }
 
 #[test]
-fn links_have_a_limit_and_those_that_ended_are_forgotten() {
+fn links_are_limited_and_expired_ones_are_pruned() {
     let mut plane = Plane::new();
     let numbered = |number: u64| {
         let mut bytes = [0; 32];
@@ -131,7 +131,7 @@ fn fence(revision: u64, end: FenceEnd) -> KeptFence {
 }
 
 #[test]
-fn fences_are_kept_once_and_from_the_first_on_that_could_be() {
+fn fence_results_are_stored_once_and_only_after_the_feature_is_enabled() {
     let mut plane = Plane::new();
     assert_eq!(query::kept_fences(&plane.store).expect("reads"), KeptFences::default());
     plane.run(offer(LINK, START.plus(MINUTE))).expect("offers");
@@ -144,10 +144,10 @@ fn fences_are_kept_once_and_from_the_first_on_that_could_be() {
     };
     let (first, second) = (fence(since.0 + 1, FenceEnd::Fenced), fence(since.0 + 2, FenceEnd::Confirmed));
     let before = fence(since.0, FenceEnd::Confirmed);
-    plane.run_unchecked(keep(&[before.clone(), first.clone()], since.0 + 1)).expect("keeps");
+    plane.run_unchecked(keep(&[before.clone(), first.clone()], since.0 + 1)).expect("stores");
     // Another leader reports a different result for the first fence.
     let other = fence(since.0 + 1, FenceEnd::Confirmed);
-    plane.run_unchecked(keep(&[other, second.clone()], since.0 + 2)).expect("keeps");
+    plane.run_unchecked(keep(&[other, second.clone()], since.0 + 2)).expect("stores");
     let kept = |fence: &KeptFence| query::kept_fence(&plane.store, fence.revision).expect("reads");
     assert_eq!(kept(&before), None);
     assert_eq!(kept(&first), Some(first.clone()));

@@ -1,4 +1,4 @@
-//! Broker nodes that are drained, and how they learn of it.
+//! Drain and rebalance commands, and the events that they send to broker nodes.
 
 use revoq_credentials::*;
 
@@ -6,7 +6,7 @@ use crate::support::*;
 
 const TOKEN: [u8; 32] = [1; 32];
 
-/// With a broker node `b1`.
+/// Returns a control plane with a broker node `b1`.
 fn plane() -> Plane {
     let mut plane = Plane::new();
     let token = JoinToken { hash: TOKEN, kind: NodeKind::Broker, uses_left: None, expires: START.plus(DAY) };
@@ -15,47 +15,47 @@ fn plane() -> Plane {
     plane
 }
 
-/// A process of `b1`.
+/// Joins a new process named `b1`.
 fn join(plane: &mut Plane, certificate: u8) -> NodeId {
     let fingerprint = Fingerprint([certificate; 32]);
     let node = NewNode { name: name("b1"), kind: NodeKind::Broker, address: None, fingerprint };
-    plane.run(Operation::JoinNode { token: TOKEN, node }).expect("joins").node.expect("has a number")
+    plane.run(Operation::JoinNode { token: TOKEN, node }).expect("joins").node.expect("has an id")
 }
 
 fn set(plane: &mut Plane, named: &str, duration_ms: Option<u64>) -> Result<Outcome, Refusal> {
     plane.run(Operation::SetDrain { node: name(named), duration_ms })
 }
 
-/// How long `b1` may take, by the view that events made.
+/// Returns the drain duration of `b1` according to the view.
 fn duration_ms(plane: &Plane) -> Option<u64> {
     plane.view.drained("b1").map(|drained| drained.duration_ms)
 }
 
 #[test]
-fn a_node_is_drained_until_that_is_taken_back() {
+fn a_node_stays_drained_until_it_is_undrained() {
     let mut plane = plane();
     let first = NodeId(2);
     set(&mut plane, "b1", Some(300_000)).expect("drains");
     assert_eq!(duration_ms(&plane), Some(300_000));
-    assert_eq!(plane.affected, [], "no session is judged anew");
+    assert_eq!(plane.affected, [], "no session is re-evaluated");
     let entry = plane.last_entry();
     assert_eq!([entry.action, entry.subject, entry.detail], ["node.drain", "node b1", "within 5m"]);
 
-    // Another process of the same name.
+    // The drain also applies to a new process with the same name.
     plane.run(Operation::RemoveNode { node: first }).expect("removes");
     join(&mut plane, 12);
     assert_eq!(duration_ms(&plane), Some(300_000));
-    set(&mut plane, "b1", Some(0)).expect("hurries");
+    set(&mut plane, "b1", Some(0)).expect("shortens the drain");
     assert_eq!(duration_ms(&plane), Some(0));
 
-    assert_eq!(set(&mut plane, "b1", None).expect("serves").changed, 1);
+    assert_eq!(set(&mut plane, "b1", None).expect("undrains").changed, 1);
     assert_eq!((duration_ms(&plane), plane.last_entry().action.as_str()), (None, "node.undrain"));
-    assert_eq!(set(&mut plane, "b1", None).expect("serves already").unchanged, 1);
+    assert_eq!(set(&mut plane, "b1", None).expect("is not drained").unchanged, 1);
     assert_eq!(plane.event, None);
 }
 
 #[test]
-fn what_nobody_can_drain_is_refused() {
+fn invalid_drain_commands_are_refused() {
     let mut plane = plane();
     let replica = query::nodes(&plane.store).expect("reads")[0].name.to_string();
     for (named, duration_ms, text) in [
@@ -68,13 +68,13 @@ fn what_nobody_can_drain_is_refused() {
     }
     set(&mut plane, "b1", Some(1)).expect("drains");
     plane.run(Operation::RemoveNode { node: NodeId(2) }).expect("removes");
-    assert_eq!(set(&mut plane, "b1", None).expect("also when it is gone").changed, 1);
+    assert_eq!(set(&mut plane, "b1", None).expect("undrains a removed node").changed, 1);
 }
 
 #[test]
-fn a_rebalance_is_told_to_all_and_needs_that_they_know_it() {
+fn a_rebalance_is_broadcast_and_needs_the_drain_feature() {
     let mut plane = plane();
-    plane.run(Operation::Rebalance { share: 70, duration_ms: 600_000 }).expect("says so");
+    plane.run(Operation::Rebalance { share: 70, duration_ms: 600_000 }).expect("rebalances");
     assert_eq!(plane.changes(), [Change::Rebalance(Rebalance { share: 70, duration_ms: 600_000 })]);
     assert_eq!(plane.last_entry().detail, "to 70 sessions each, within 10m");
     assert_eq!(query::features(&plane.store).expect("reads"), ["drain"]);

@@ -24,9 +24,9 @@ fn commands_round_trip() {
 }
 
 #[test]
-fn names_of_devices_are_read_as_they_were_written() {
+fn device_names_are_not_normalized_on_decoding() {
     let read = |name: &str| minicbor::decode::<DeviceName>(&minicbor::to_vec(name).expect("encodes"));
-    // A replica may know a normal form that this one does not.
+    // The replica that wrote the name may normalize differently from this one.
     for name in ["pump-7", "S\u{fc}d 1", "Su\u{308}d"] {
         assert_eq!(read(name).expect("decodes").as_str(), name);
     }
@@ -52,7 +52,7 @@ fn names_that_older_releases_refuse_need_a_feature() {
     }
 }
 
-/// Every operation that names a device, and the feature that it needs whatever the name.
+/// Returns every operation that names a device, with the feature that it needs regardless of the name.
 fn about_device(device: &str) -> [(Operation, Option<Feature>); 5] {
     let certificate = certificate("default", device, 1, None, START);
     let tenant = TenantName::default();
@@ -85,28 +85,28 @@ fn about_device(device: &str) -> [(Operation, Option<Feature>); 5] {
 fn damaged_commands_are_errors() {
     let bytes = Command::new("alice", START, initialize()).encode();
     for length in 0..bytes.len() {
-        assert!(Command::decode(&bytes[..length]).is_err(), "cut after {length}");
+        assert!(Command::decode(&bytes[..length]).is_err(), "truncated to {length} bytes");
     }
     let mut longer = bytes.clone();
     longer.push(0);
-    assert!(Command::decode(&longer).is_err(), "a byte follows");
+    assert!(Command::decode(&longer).is_err(), "trailing byte");
 }
 
 #[test]
 fn unknown_variants_are_errors() {
-    // A status [3, 2, null]: suspended, active before. Then an unknown state, and one inside an optional
-    // field.
+    // The status [3, 2, null] is suspended and previously active. The next two have an unknown state, first
+    // in the required field and then in the optional one.
     assert!(minicbor::decode::<Status>(&[0x83, 3, 2, 0xf6]).is_ok());
     assert!(minicbor::decode::<Status>(&[0x83, 9, 0xf6, 0xf6]).is_err());
     assert!(minicbor::decode::<Status>(&[0x83, 3, 9, 0xf6]).is_err());
-    assert!(minicbor::decode::<Status>(&[0x83, 2, 2, 0xf6]).is_err(), "parts that do not go together");
+    assert!(minicbor::decode::<Status>(&[0x83, 2, 2, 0xf6]).is_err(), "inconsistent fields");
     assert!(minicbor::decode::<Denial>(&minicbor::to_vec(denial()).expect("encodes")).is_ok());
     let mut unknown = minicbor::to_vec(denial()).expect("encodes");
     let reason = unknown.len() - 2;
     assert_eq!(unknown[reason], 1);
     unknown[reason] = 7;
     assert!(minicbor::decode::<Denial>(&unknown).is_err(), "reason 7 is not used");
-    // Operation 99 of an otherwise good command.
+    // An otherwise valid command with the unknown operation 99.
     assert!(Command::decode(&[0x84, 1, 0x61, b'a', 0, 0x82, 0x18, 99, 0x80]).is_err());
 }
 
@@ -120,15 +120,15 @@ fn denial() -> Denial {
 }
 
 #[test]
-fn added_fields_are_passed_over() {
-    // A tenant with a fourth field, which a later build wrote.
+fn added_fields_are_ignored() {
+    // A tenant with a fourth field, written by a later release.
     let mut bytes = vec![0x84];
     bytes.extend(minicbor::to_vec("t").expect("encodes"));
     bytes.extend(minicbor::to_vec(Status::ACTIVE).expect("encodes"));
     bytes.extend([5, 0x61, b'x']);
     let tenant: Tenant = minicbor::decode(&bytes).expect("decodes");
     assert_eq!((tenant.name.as_str(), tenant.created), ("t", Millis(5)));
-    // And one with a name that is not valid.
+    // The same tenant with an invalid name.
     bytes[2] = b'T';
     assert!(minicbor::decode::<Tenant>(&bytes).is_err());
 }

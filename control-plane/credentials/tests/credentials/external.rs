@@ -86,7 +86,7 @@ fn the_nearest_authority_decides() {
     }
     let both =
         external([view("default", "root", &root, rule("${cn}")), view("default", "line", &line, None)]);
-    assert_eq!(taker(&both, &whole), "certificate not registered", "its own authority requires that");
+    assert_eq!(taker(&both, &whole), "certificate not registered", "the nearest one has no rule");
     let both =
         external([view("default", "root", &root, None), view("default", "line", &line, rule("${cn}"))]);
     assert_eq!(taker(&both, &alone), "line");
@@ -94,7 +94,7 @@ fn the_nearest_authority_decides() {
 }
 
 #[test]
-fn nobody_takes_the_devices_of_another_tenant() {
+fn a_chain_that_spans_tenants_is_rejected() {
     let root = signer("Root", None);
     let line = signer("Line 7", Some(&root));
     let whole = Newcomer { intermediates: vec![line.der.clone()], ..leaf(&line, |_| {}) };
@@ -135,7 +135,7 @@ fn each_refusal_has_its_cause() {
 }
 
 #[test]
-fn an_intermediate_that_is_no_authority_vouches_for_nobody() {
+fn an_intermediate_that_is_not_a_ca_is_rejected() {
     let root = signer("Root", None);
     let key = KeyPair::generate().expect("a key");
     let device = params("Device");
@@ -147,7 +147,7 @@ fn an_intermediate_that_is_no_authority_vouches_for_nobody() {
 }
 
 #[test]
-fn a_certificate_has_one_twin_that_is_as_valid() {
+fn an_ecdsa_certificate_has_one_equally_valid_twin() {
     for algorithm in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384] {
         let mut root = params("Root");
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -156,9 +156,9 @@ fn a_certificate_has_one_twin_that_is_as_valid() {
         let root = Signer { der, issuer: Issuer::new(root, key) };
         for _ in 0..20 {
             let leaf = leaf(&root, |_| {}).leaf;
-            let twin = x509::twin(&leaf).expect("it has one");
+            let twin = x509::twin(&leaf).expect("an ECDSA certificate has a twin");
             assert!(twin != leaf && x509::twin(&twin).as_ref() == Some(&leaf));
-            x509::verify_path(&twin, &[], &root.der, START).expect("it is as valid");
+            x509::verify_path(&twin, &[], &root.der, START).expect("the twin is valid");
         }
     }
     let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");
@@ -166,7 +166,7 @@ fn a_certificate_has_one_twin_that_is_as_valid() {
 }
 
 #[test]
-fn names_are_made_of_what_the_certificate_says() {
+fn templates_expand_certificate_fields() {
     let root = signer("Root", None);
     let newcomer = leaf(&root, |params| {
         let name = &mut params.distinguished_name;
@@ -207,7 +207,7 @@ fn names_are_made_of_what_the_certificate_says() {
 }
 
 #[test]
-fn templates_that_cannot_be() {
+fn invalid_templates_are_rejected() {
     for (text, expected) in [
         ("${cn", "`}` ends what `${` begins"),
         ("${}", "one of ${cn}"),

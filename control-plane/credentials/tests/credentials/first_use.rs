@@ -1,4 +1,4 @@
-//! Certificates that the rule of an external authority registers, and the devices that it makes.
+//! Certificates and devices that an external authority's first-use rule registers.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ fn rule(needs_approval: bool) -> FirstUse {
     FirstUse::new(needs_approval, Template::common_name(), [site].into()).expect("a rule")
 }
 
-/// With the external authority `factory`, which has that rule.
+/// Returns a control plane with the external authority `factory`, which has a first-use rule.
 fn plane(needs_approval: bool) -> Plane {
     let mut plane = Plane::new();
     trust(&mut plane, "factory", Some(rule(needs_approval)));
@@ -46,21 +46,21 @@ fn refused(plane: &mut Plane, new: &NewCertificate, expected: &str) {
 
 fn device_row(plane: &Plane, named: &str) -> Device {
     let found = query::device(&plane.store, &TenantName::default(), &name(named));
-    found.expect("reads").expect("is there")
+    found.expect("reads").expect("exists")
 }
 
 fn awaits_approval(plane: &Plane, new: &NewCertificate) -> bool {
-    let row = plane.certificate(new).expect("is there");
+    let row = plane.certificate(new).expect("exists");
     query::awaits_approval(&plane.store, &row).expect("reads")
 }
 
 #[test]
-fn the_first_certificate_makes_the_device_and_others_join_it() {
+fn the_first_certificate_creates_the_device_and_others_join_it() {
     let mut plane = plane(false);
     let (first, second) =
         (newcomer(&plane, "pump", 1, "factory", false), newcomer(&plane, "pump", 2, "factory", false));
     for new in [&first, &second] {
-        register(&mut plane, new).expect("is taken");
+        register(&mut plane, new).expect("registers");
         assert_eq!(plane.last_entry().action, "register.on-first-use");
         assert_eq!((plane.verdict(new), plane.state(new)), (Verdict::Allow, State::Inactive));
     }
@@ -70,42 +70,42 @@ fn the_first_certificate_makes_the_device_and_others_join_it() {
 }
 
 #[test]
-fn a_device_that_the_rule_did_not_make_is_nobodys_prey() {
+fn a_rule_cannot_claim_a_device_that_it_did_not_create() {
     let mut plane = plane(false);
     trust(&mut plane, "other", Some(rule(false)));
     plane.run(create_device("default", "created", &[])).expect("creates");
     plane.add("issued", 1, Some("ca"));
     let of_other = newcomer(&plane, "taken", 2, "other", false);
-    register(&mut plane, &of_other).expect("is taken");
+    register(&mut plane, &of_other).expect("registers");
     for (number, device) in (10..).zip(["created", "issued", "taken"]) {
         let new = newcomer(&plane, device, number, "factory", false);
         refused(&mut plane, &new, &format!("`revoqctl certificate register '{device}' FILE`"));
         let by_hand = NewCertificate { taken: None, ..new };
-        register(&mut plane, &by_hand).expect("somebody says that it is the same device");
+        register(&mut plane, &by_hand).expect("manual registration is allowed");
     }
 }
 
 #[test]
-fn what_awaits_approval_is_let_in_once_it_is_reactivated() {
+fn reactivation_approves_a_pending_certificate() {
     let mut plane = plane(true);
     let new = newcomer(&plane, "pump", 1, "factory", true);
-    register(&mut plane, &new).expect("is taken");
+    register(&mut plane, &new).expect("registers");
     assert_eq!(plane.last_entry().action, "register.on-approval");
     assert_eq!(plane.verdict(&new), Verdict::Deny(Cause::Certificate(State::Suspended)));
     assert!(awaits_approval(&plane, &new) && device_row(&plane, "pump").status == Status::ACTIVE);
     plane.transition(Selector::Id(new.id), Transition::Reactivate).expect("approves");
     assert_eq!((plane.verdict(&new), plane.state(&new)), (Verdict::Allow, State::Inactive));
     plane.transition(Selector::Id(new.id), Transition::Suspend).expect("suspends");
-    assert!(!awaits_approval(&plane, &new), "this is another suspension");
+    assert!(!awaits_approval(&plane, &new), "a later suspension is not a pending approval");
     plane.transition(Selector::Id(new.id), Transition::Delete).expect("deletes");
 }
 
 #[test]
-fn what_is_denied_stays_out() {
+fn first_use_does_not_bypass_a_denial() {
     let mut plane = plane(false);
     let new = |plane: &Plane, number| newcomer(plane, "pump", number, "factory", false);
     let first = new(&plane, 1);
-    register(&mut plane, &first).expect("is taken");
+    register(&mut plane, &first).expect("registers");
     plane.transition(Selector::Id(first.id), Transition::Delete).expect("deletes");
     refused(
         &mut plane,
@@ -130,10 +130,10 @@ fn what_is_denied_stays_out() {
 }
 
 #[test]
-fn what_is_denied_does_not_come_back_as_its_twin() {
+fn a_malleated_signature_does_not_bypass_a_denial() {
     let mut plane = plane(false);
     let first = newcomer(&plane, "pump", 1, "factory", false);
-    register(&mut plane, &first).expect("is taken");
+    register(&mut plane, &first).expect("registers");
     let twin = newcomer(&plane, "pump", 2, "factory", false);
     let taken = Taken { needs_approval: false, labels: Labels::new(), twin: Some(first.fingerprint) };
     let twin = NewCertificate { taken: Some(taken), ..twin };
@@ -145,7 +145,7 @@ fn what_is_denied_does_not_come_back_as_its_twin() {
 }
 
 #[test]
-fn the_rule_in_force_decides() {
+fn the_current_rule_applies() {
     let mut plane = plane(false);
     let new = newcomer(&plane, "pump", 1, "factory", false);
     for first_use in [Some(rule(true)), None] {
@@ -154,13 +154,13 @@ fn the_rule_in_force_decides() {
         refused(&mut plane, &new, "has another rule for certificates that are not registered");
     }
     let entry = query::audit(&plane.store, 0, 1_000).expect("reads");
-    let entry = entry.iter().find(|entry| entry.action == "authority.registration").expect("is there");
+    let entry = entry.iter().find(|entry| entry.action == "authority.registration").expect("exists");
     assert_eq!(entry.before, "registration on-first-use, device ${cn}, label site=${dn.L}");
     assert_eq!(entry.after, "registration on-approval, device ${cn}, label site=${dn.L}");
 
     let (tenant, authority, first_use) = (TenantName::default(), name("ca"), Some(rule(false)));
     let refusal =
-        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect_err("issues here");
+        plane.run(Operation::SetFirstUse { tenant, authority, first_use }).expect_err("not external");
     assert!(refusal.to_string().contains("give the rule to an external authority"), "{refusal}");
 }
 
@@ -179,7 +179,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_device_takes_certificates_of_whoever_made_it(
+    fn a_device_accepts_first_use_certificates_only_from_its_creator(
         steps in proptest::collection::vec((0..5_u8, 0..3_usize, 0..2_usize), 1..60),
     ) {
         let mut plane = plane(false);
@@ -224,7 +224,7 @@ struct ReleasedDevice {
 }
 
 #[test]
-fn rows_without_a_rule_are_those_of_released_versions() {
+fn rows_without_a_rule_keep_their_released_encoding() {
     let mut plane = Plane::new();
     plane.add("pump", 1, None);
     let Device { tenant, name, labels, status, created, certificates, .. } = device_row(&plane, "pump");

@@ -1,11 +1,11 @@
-//! The named limits of counts: the last that fits, and the first that does not.
+//! Tests each count limit at its boundary.
 
 use revoq_credentials::limits::*;
 use revoq_credentials::*;
 
 use crate::support::*;
 
-/// Runs operations until one is refused; how many were not, and the limit's name.
+/// Runs operations until one hits a limit. Returns the number that succeeded and the limit's name.
 fn fill(plane: &mut Plane, operations: impl Iterator<Item = Operation>) -> (u64, String) {
     let mut done = 0;
     for operation in operations {
@@ -39,7 +39,7 @@ fn authorities_of_a_tenant() {
     let expected = (AUTHORITIES_PER_TENANT_MAX - 1, "authorities_per_tenant_max".to_owned());
     assert_eq!(fill(&mut plane, operations), expected);
     plane.transition(authority_selector("a0"), Transition::Delete).expect("deletes");
-    plane.run(create_authority("default", "again")).expect("one that is deleted does not count");
+    plane.run(create_authority("default", "again")).expect("a deleted authority does not count");
     assert_eq!(query::list_authorities(&plane.store, &TenantName::default()).expect("reads").len(), 100);
 }
 
@@ -64,7 +64,7 @@ fn labels_of_a_device() {
     let labels: Vec<_> = labels.iter().map(|key| (key.as_str(), "v")).collect();
     let refusal = plane.run(create_device("default", "d1", &labels)).expect_err("too many");
     assert_eq!(refusal.to_string(), "the limit labels_per_device_max of 64 is reached; give fewer labels");
-    plane.run(create_device("default", "d1", &labels[1..])).expect("as many as may be");
+    plane.run(create_device("default", "d1", &labels[1..])).expect("exactly at the limit");
 }
 
 #[test]
@@ -107,15 +107,15 @@ fn administrators() {
 }
 
 #[test]
-fn reports_of_use() {
+fn usage_reports() {
     let mut plane = Plane::new();
     let used = vec![Fingerprint([0; 32]); USAGE_REPORT_MAX + 1];
     let refusal = plane.run(Operation::RecordUsage { used, time: START }).expect_err("too many");
     assert_eq!(refusal.code(), "limit");
 }
 
-/// One more than a selector may name, by label and by time; then exactly as many, in one event that fits into
-/// a message of the watch stream.
+/// Label and time selectors fail with one match over the limit. Exactly at the limit, the resulting event
+/// fits into one message of the watch stream.
 #[test]
 fn matches_of_a_selector() {
     let mut plane = Plane::new();
@@ -128,7 +128,7 @@ fn matches_of_a_selector() {
         if number % per_device == 0 {
             plane.run_unchecked(create_device("default", &of, &[("all", "yes")])).expect("creates");
         }
-        let number = u32::try_from(number).expect("few");
+        let number = u32::try_from(number).expect("fits in u32");
         let certificate = Box::new(certificate("default", &of, number, Some("ca"), START));
         plane.run_unchecked(Operation::AddCertificate { certificate }).expect("adds");
     }
@@ -141,8 +141,8 @@ fn matches_of_a_selector() {
         let refusal = plane.run_unchecked(suspend(selector)).expect_err("one too many");
         assert!(refusal.to_string().contains("narrow it"), "{refusal}");
     }
-    plane.transition(device("d50"), Transition::Delete).expect("deletes the one too many");
-    let outcome = plane.run_unchecked(suspend(&label)).expect("as many as may be");
+    plane.transition(device("d50"), Transition::Delete).expect("deletes the excess certificate");
+    let outcome = plane.run_unchecked(suspend(&label)).expect("exactly at the limit");
     assert_eq!(outcome.changed, SELECTOR_MATCH_MAX as u64);
     assert_eq!(plane.view.denied_len(), SELECTOR_MATCH_MAX + 1);
     let encoded = plane.event.as_ref().expect("an event").encode();

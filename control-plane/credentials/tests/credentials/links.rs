@@ -4,7 +4,7 @@ use revoq_credentials::*;
 
 use crate::support::*;
 
-/// An external authority, trusted.
+/// Adds an external authority.
 fn trust(plane: &mut Plane, named: &str) {
     let external = Authority { sealed_key: None, ..authority("default", named) };
     plane.run(Operation::CreateAuthority { authority: external }).expect("trusts");
@@ -19,7 +19,7 @@ fn link(plane: &mut Plane, named: &str, certificates: &[&NewCertificate]) -> Res
     })
 }
 
-/// Registered when its authority was trusted already.
+/// Registers a certificate under authorities that are already trusted.
 fn register(plane: &mut Plane, device: &str, number: u32, authorities: &[&str]) -> NewCertificate {
     let mut authorities = authorities.iter().map(|named| name(named));
     let new = certificate("default", device, number, None, plane.time);
@@ -43,36 +43,36 @@ fn an_authority_that_is_trusted_later_denies_by_fingerprint() {
         trust(&mut plane, "factory");
         let outcome = link(&mut plane, "factory", &[&mine]).expect("links");
         assert_eq!((outcome.changed, outcome.unchanged), (1, 0));
-        assert_eq!(plane.certificate(&mine).expect("is there").authority, Some(name("factory")));
-        let again = link(&mut plane, "factory", &[&mine]).expect("passes it over");
+        assert_eq!(plane.certificate(&mine).expect("exists").authority, Some(name("factory")));
+        let again = link(&mut plane, "factory", &[&mine]).expect("skips it");
         assert_eq!((again.changed, again.unchanged), (0, 1));
 
         let outcome = plane.transition(authority_selector("factory"), transition).expect("changes");
-        assert_eq!(outcome.changed, 1, "it says how many fall with it");
+        assert_eq!(outcome.changed, 1, "linked certificates are counted");
         let verdict = plane.view.verdict(&admitted_before(&mine), plane.time);
         assert!(matches!(verdict, Verdict::Deny(_)), "{transition:?}: {verdict:?}");
         assert!(
             plane.affected.contains(&Affected::Credential(mine.fingerprint)),
-            "its sessions are looked for"
+            "its sessions are re-evaluated"
         );
         assert_eq!(plane.view.verdict(&admitted_before(&other), plane.time), Verdict::Allow);
     }
 }
 
 #[test]
-fn a_certificate_that_is_linked_to_a_denied_authority_is_denied_with_that() {
+fn linking_to_a_denied_authority_denies_the_certificate() {
     let mut plane = Plane::new();
     let mine = plane.add("d1", 1, None);
     trust(&mut plane, "factory");
     plane.transition(authority_selector("factory"), REVOKE).expect("revokes");
-    assert_eq!(plane.view.verdict(&admitted_before(&mine), plane.time), Verdict::Allow, "nobody knows yet");
+    assert_eq!(plane.view.verdict(&admitted_before(&mine), plane.time), Verdict::Allow, "not linked yet");
     link(&mut plane, "factory", &[&mine]).expect("links");
     let verdict = plane.view.verdict(&admitted_before(&mine), plane.time);
     assert_eq!(verdict, Verdict::Deny(Cause::Certificate(State::Revoked)));
 }
 
 #[test]
-fn a_reactivated_authority_gives_back_what_was_before() {
+fn reactivating_an_authority_restores_each_certificates_own_state() {
     let mut plane = Plane::new();
     let (good, bad) = (plane.add("d1", 1, None), plane.add("d2", 2, None));
     trust(&mut plane, "factory");
@@ -86,7 +86,7 @@ fn a_reactivated_authority_gives_back_what_was_before() {
 }
 
 #[test]
-fn a_certificate_falls_with_every_authority_above_it() {
+fn any_authority_in_the_chain_can_deny_a_certificate() {
     let mut plane = Plane::new();
     trust(&mut plane, "root");
     trust(&mut plane, "line");
@@ -102,7 +102,7 @@ fn a_certificate_falls_with_every_authority_above_it() {
 }
 
 #[test]
-fn a_registered_certificate_can_be_deleted_and_registered_anew() {
+fn a_registered_certificate_can_be_deleted_and_registered_again() {
     let mut plane = Plane::new();
     trust(&mut plane, "factory");
     let mine = register(&mut plane, "d1", 1, &["factory"]);
@@ -115,7 +115,7 @@ fn a_registered_certificate_can_be_deleted_and_registered_anew() {
 }
 
 #[test]
-fn an_authority_that_is_trusted_again_takes_its_devices_back() {
+fn trusting_an_authority_again_allows_its_certificates() {
     let mut plane = Plane::new();
     let mine = plane.add("d1", 1, None);
     trust(&mut plane, "factory");
@@ -127,16 +127,16 @@ fn an_authority_that_is_trusted_again_takes_its_devices_back() {
     plane.run(Operation::CreateAuthority { authority: again }).expect("trusts again");
     link(&mut plane, "factory-2", &[&mine]).expect("links");
     assert_eq!(plane.view.verdict(&admitted_before(&mine), plane.time), Verdict::Allow);
-    assert_eq!(plane.certificate(&mine).expect("is there").authority, Some(name("factory-2")));
+    assert_eq!(plane.certificate(&mine).expect("exists").authority, Some(name("factory-2")));
 }
 
 #[test]
-fn only_what_is_new_needs_a_feature() {
+fn only_linking_needs_a_feature() {
     let mut plane = Plane::new();
     let mine = plane.add("d1", 1, None);
     trust(&mut plane, "factory");
     plane.transition(authority_selector("factory"), Transition::Suspend).expect("suspends");
-    assert!(query::features(&plane.store).expect("reads").is_empty(), "the first release knows all of that");
+    assert!(query::features(&plane.store).expect("reads").is_empty(), "no feature is needed yet");
     link(&mut plane, "factory", &[&mine]).expect("links");
     assert_eq!(query::features(&plane.store).expect("reads"), ["linked-certificates"]);
 }

@@ -1,4 +1,4 @@
-//! The domain, from outside: commands in; rows, outcomes, events and verdicts out.
+//! Tests the public API by applying commands and checking the resulting rows, outcomes, events and verdicts.
 
 mod apply_admin;
 mod apply_certificates;

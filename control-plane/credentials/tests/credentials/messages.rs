@@ -9,21 +9,21 @@ fn found(plane: &mut Plane, replica: u64) -> Result<Outcome, Refusal> {
 }
 
 #[test]
-fn one_replica_begins_the_log_once() {
+fn the_log_is_bootstrapped_only_once() {
     let mut plane = Plane::new();
     assert_eq!(query::messages_founder(&plane.store), Ok(None));
-    assert_eq!(found(&mut plane, 1).expect("begins").changed, 1);
+    assert_eq!(found(&mut plane, 1).expect("bootstraps").changed, 1);
     assert_eq!(plane.changes(), [], "broker nodes need not know");
     assert_eq!(plane.last_entry().detail, "begun by replica 1 (replica-1)");
     assert!(query::features(&plane.store).expect("reads").contains(&"messages".to_owned()));
 
-    let refusal = found(&mut plane, 1).expect_err("a second one").to_string();
+    let refusal = found(&mut plane, 1).expect_err("already bootstrapped").to_string();
     assert!(refusal.contains("begun by node `1` exists already"), "{refusal}");
     assert_eq!(query::messages_founder(&plane.store), Ok(Some(NodeId(1))));
 }
 
 #[test]
-fn only_a_replica_begins_it() {
+fn only_a_replica_can_bootstrap_the_log() {
     let mut plane = Plane::new();
     let hash = [1; 32];
     let token = JoinToken { hash, kind: NodeKind::Broker, uses_left: None, expires: START.plus(DAY) };
@@ -39,7 +39,7 @@ fn only_a_replica_begins_it() {
 }
 
 #[test]
-fn clusters_that_have_not_set_it_keep_sessions_on_their_nodes() {
+fn sessions_stay_on_their_nodes_until_the_setting_is_set() {
     let mut plane = Plane::new();
     assert_eq!(plane.view.settings().sessions, Keeping::Node);
     let set = Operation::SetSetting { key: "sessions".to_owned(), value: None, before: None };

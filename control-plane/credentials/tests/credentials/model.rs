@@ -1,4 +1,4 @@
-//! Random commands against a naive model: maps of what there is, and one loop over all of it.
+//! Compares random commands with a naive model that uses plain maps and linear scans.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ struct Owned {
 struct Model {
     tenants: BTreeMap<&'static str, Status>,
     authorities: BTreeMap<(&'static str, &'static str), Status>,
-    /// With the site that each is labelled with.
+    /// The status and `site` label of each device, by tenant and name.
     devices: BTreeMap<(String, String), (Status, String)>,
     certificates: BTreeMap<Fingerprint, Owned>,
     optional: bool,
@@ -38,7 +38,8 @@ fn transition(number: u8) -> Transition {
     TRANSITIONS[usize::from(number) % 4]
 }
 
-/// The selector of a step. Tenants are hit rarely, as everything below stands still then.
+/// Returns the selector of a step. Tenants are rarely selected, because a denied tenant masks all other
+/// changes within it.
 fn selector([which, a, b, _]: [u8; 4], model: &Model, now: Millis) -> Selector {
     let tenant = pick(TENANTS, a);
     let of_any = || {
@@ -116,7 +117,7 @@ impl Model {
         model
     }
 
-    /// Follows an operation that was carried out; for certificates, says how many changed.
+    /// Applies a successful operation. For a certificate selector, returns how many certificates changed.
     fn follow(&mut self, operation: &Operation, now: Millis) -> Option<u64> {
         let known = |names: [&'static str; 2], wanted: &str| {
             names.into_iter().find(|name| *name == wanted).expect("one of two")
@@ -143,7 +144,7 @@ impl Model {
             Operation::SetSetting { value, .. } => self.optional = value.as_deref() == Some("optional"),
             Operation::RecordUsage { used, .. } => {
                 for fingerprint in used {
-                    let owned = self.certificates.get_mut(fingerprint).expect("of the model");
+                    let owned = self.certificates.get_mut(fingerprint).expect("is in the model");
                     owned.status = owned.status.used().unwrap_or(owned.status);
                 }
             }
@@ -154,7 +155,7 @@ impl Model {
     }
 
     fn change(&mut self, selector: &Selector, transition: Transition) -> Option<u64> {
-        let apply = |status: &mut Status| *status = status.apply(transition).expect("was carried out");
+        let apply = |status: &mut Status| *status = status.apply(transition).expect("is legal");
         match selector {
             Selector::Tenant(name) => apply(self.tenants.get_mut(name.as_str())?),
             Selector::Authority { tenant, name } => {
@@ -229,7 +230,7 @@ impl Model {
         if let Some(authority) = &new.authority {
             let found =
                 self.authorities.iter().find(|(key, _)| **key == (new.tenant.as_str(), authority.as_str()));
-            match found.expect("it issued").1.state {
+            match found.expect("the issuer exists").1.state {
                 State::Deleted => return deny(Cause::AuthorityUnknown),
                 state if state.is_denied() => return deny(Cause::Authority(state)),
                 _ => {}
@@ -250,7 +251,7 @@ impl Model {
     }
 }
 
-/// Whether the sweep that was ordered reaches a principal.
+/// Returns whether `affected` causes the principal's sessions to be re-evaluated.
 fn reached(affected: &[Affected], principal: &Principal) -> bool {
     affected.iter().any(|affected| affected.concerns(principal))
 }
@@ -270,7 +271,7 @@ fn step(plane: &mut Plane, model: &mut Model, step: Step, number: u32) -> Result
         let changed = before.verdict(&principal, plane.time) != verdict;
         prop_assert!(
             !changed || reached(&plane.affected, &principal),
-            "{operation:?} does not sweep {new:?}"
+            "{operation:?} does not re-evaluate {new:?}"
         );
     }
     for tenant in TENANTS {
@@ -290,7 +291,7 @@ fn step(plane: &mut Plane, model: &mut Model, step: Step, number: u32) -> Result
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// [`Plane::run`] besides compares the view that events fed with that of a snapshot, after each command.
+    /// After each command, [`TestControlPlane::run`] also compares the view with one built from a snapshot.
     #[test]
     fn the_view_agrees_with_a_naive_model(steps in prop::collection::vec((any::<Step>(), 0..8_u64), 1..80)) {
         let (mut plane, mut model) = (Plane::new(), Model::new());

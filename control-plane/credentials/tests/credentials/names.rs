@@ -50,7 +50,7 @@ fn an_error_names_field_value_and_rule() {
 }
 
 #[test]
-fn names_of_devices_have_a_normal_form() {
+fn device_names_are_normalized() {
     for (given, name) in [
         ("Su\u{308}d", "S\u{fc}d"),
         ("\u{212b}", "\u{c5}"),
@@ -69,7 +69,7 @@ fn names_of_devices_have_a_normal_form() {
 fn a_device_is_found_by_every_spelling_of_its_name() {
     let mut plane = Plane::new();
     plane.run(create_device("default", "pump-7", &[])).expect("creates");
-    assert!(query::features(&plane.store).expect("reads").is_empty(), "the first release knows such names");
+    assert!(query::features(&plane.store).expect("reads").is_empty(), "an ASCII name needs no feature");
     plane.run(create_device("default", "Pumpe S\u{fc}d", &[("site", "north")])).expect("creates");
     assert_eq!(query::features(&plane.store).expect("reads"), ["device-names"]);
     let again = plane.run(create_device("default", "Pumpe Su\u{308}d ", &[]));
@@ -78,7 +78,7 @@ fn a_device_is_found_by_every_spelling_of_its_name() {
 }
 
 #[test]
-fn names_of_devices_are_counted_in_characters() {
+fn device_name_length_is_counted_in_characters() {
     for (character, in_normal_form) in [("水", "水"), ("u\u{308}", "ü"), ("😀", "😀")] {
         let longest: DeviceName = character.repeat(DeviceName::LENGTH_MAX).parse().expect("the longest");
         assert_eq!(longest.as_str(), in_normal_form.repeat(128));
@@ -88,7 +88,7 @@ fn names_of_devices_are_counted_in_characters() {
 }
 
 #[test]
-fn invisible_characters_are_refused_and_shown() {
+fn invisible_characters_are_rejected_and_escaped_in_the_error() {
     for (given, shown) in [
         ("a\tb", "a\\tb"),
         ("a\0", "a\\u{0}"),
@@ -122,7 +122,7 @@ proptest! {
     }
 
     #[test]
-    fn names_that_every_release_takes_stay_as_they_are(text in "[A-Za-z0-9][A-Za-z0-9._:@-]{0,127}") {
+    fn names_that_every_release_accepts_are_unchanged(text in "[A-Za-z0-9][A-Za-z0-9._:@-]{0,127}") {
         let name: DeviceName = text.parse().expect("valid");
         prop_assert_eq!(name.as_str(), &text);
         prop_assert_eq!(minicbor::to_vec(&name).expect("encodes"), minicbor::to_vec(&text).expect("encodes"));
@@ -199,7 +199,7 @@ fn serials_as_tools_print_them() {
         let SerialText { serial, in_hexadecimal } = text.parse().expect(text);
         assert_eq!((&serial, in_hexadecimal), (&long, None), "{text:?}");
     }
-    // Digits alone may be either.
+    // Plain digits can be decimal or hexadecimal.
     for (text, decimal, hexadecimal) in
         [("10", 10, Some(16)), ("0010", 10, Some(16)), ("9", 9, None), ("1 2", 12, Some(18))]
     {

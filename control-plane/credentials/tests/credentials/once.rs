@@ -12,18 +12,18 @@ fn run(plane: &mut Plane, operation: Operation, once: Once) -> Result<Outcome, R
     plane.revision.0 += 1;
     let command = Command { once: Some(once), ..Command::new("ci", plane.time, operation) };
     let command = Command::decode(&command.encode()).expect("decodes what it encodes");
-    let applied = apply(&plane.store, plane.revision, &command).expect("the store is sound");
+    let applied = apply(&plane.store, plane.revision, &command).expect("the store is readable");
     plane.store.commit(&applied.writes);
     applied.result
 }
 
-/// Rows of requests.
+/// Counts the rows that store request outcomes, two per request.
 fn kept(plane: &Plane) -> usize {
     plane.store.rows().filter(|(key, _)| [b"rq", b"rx"].iter().any(|table| key.starts_with(*table))).count()
 }
 
 #[test]
-fn a_request_that_comes_again_changes_nothing_and_has_the_first_outcome() {
+fn a_retry_changes_nothing_and_returns_the_first_outcome() {
     let mut plane = Plane::new();
     let first = run(&mut plane, create_device("default", "d1", &[]), REQUEST).expect("creates");
     let (rows, entry) = (plane.store.clone(), plane.last_entry());
@@ -31,7 +31,7 @@ fn a_request_that_comes_again_changes_nothing_and_has_the_first_outcome() {
     for operation in [create_device("default", "d1", &[]), create_device("default", "d2", &[])] {
         assert_eq!(run(&mut plane, operation, REQUEST), Ok(first));
     }
-    assert!(plane.store.rows().eq(rows.rows()), "it wrote rows");
+    assert!(plane.store.rows().eq(rows.rows()), "a retry wrote rows");
     let other = Once { request: [3; 32], ..REQUEST };
     let refusal = run(&mut plane, create_device("default", "d2", &[]), other).expect_err("another request");
     assert!(refusal.to_string().contains("was that of another request"), "{refusal}");
@@ -41,7 +41,7 @@ fn a_request_that_comes_again_changes_nothing_and_has_the_first_outcome() {
 }
 
 #[test]
-fn what_was_refused_can_be_tried_again() {
+fn a_refused_request_can_be_retried() {
     let mut plane = Plane::new();
     let suspend = || Operation::Transition {
         selector: device("d1"),
@@ -55,7 +55,7 @@ fn what_was_refused_can_be_tried_again() {
 }
 
 #[test]
-fn requests_are_forgotten_after_a_day_a_few_at_a_time() {
+fn outcomes_are_pruned_in_batches_after_a_day() {
     let mut plane = Plane::new();
     for number in 0..150 {
         let once = Once { key: [number; 32], ..REQUEST };
@@ -67,15 +67,15 @@ fn requests_are_forgotten_after_a_day_a_few_at_a_time() {
     // The last request's key is not pruned yet, but can be reused.
     let last = Once { key: [149; 32], ..REQUEST };
     run(&mut plane, create_device("default", "d149", &[]), last)
-        .expect_err("it is carried out, and there is one");
-    run(&mut plane, create_device("default", "again", &[]), last).expect("is carried out");
+        .expect_err("is executed again, and the device exists");
+    run(&mut plane, create_device("default", "again", &[]), last).expect("is executed");
     assert_eq!(kept(&plane), 2 * 50);
-    run(&mut plane, create_device("default", "another", &[]), REQUEST).expect("is carried out");
-    assert_eq!(kept(&plane), 2 * 2, "the last two");
+    run(&mut plane, create_device("default", "another", &[]), REQUEST).expect("is executed");
+    assert_eq!(kept(&plane), 2 * 2, "only the last two requests remain");
 }
 
 #[test]
-fn no_more_are_kept_than_there_may_be() {
+fn stored_outcomes_are_limited() {
     let mut plane = Plane::new();
     let full = minicbor::to_vec(REQUESTS_KEPT_MAX).expect("encodes");
     plane.store.commit(&[Write::Put(b"nr".to_vec(), full)]);
@@ -86,7 +86,7 @@ fn no_more_are_kept_than_there_may_be() {
 
 /// The encoding and rows match those of the first release.
 #[test]
-fn commands_that_come_once_have_the_bytes_and_rows_that_they_had() {
+fn commands_without_an_idempotency_key_keep_their_encoding() {
     let operation = Operation::SetSetting { key: "lease".to_owned(), value: None, before: None };
     let command = Command::new("a", Millis(5), operation);
     assert_eq!(command.encode(), b"\x84\x01\x61a\x05\x82\x06\x81\x65lease");

@@ -1,4 +1,4 @@
-//! Passwords: setting, replacing, and the one state machine; by hand, and at random against a naive model.
+//! Passwords: setting, replacement and state transitions, by example and against a naive model.
 
 use std::collections::BTreeMap;
 
@@ -53,19 +53,19 @@ fn plane() -> Plane {
 }
 
 #[test]
-fn a_password_is_set_used_and_cut() {
+fn a_password_is_set_used_and_denied() {
     let mut plane = plane();
     plane.run(set("pump", "d1", 1)).expect("sets");
-    let first = password(&plane, "pump").expect("is there");
+    let first = password(&plane, "pump").expect("exists");
     assert_eq!((first.status, first.device.as_str()), (Status::INACTIVE, "d1"));
     let key = Password::look_up_key(&first.tenant, &first.username);
-    assert_eq!(plane.changes(), [Change::Registered(key)], "what was looked up before is void");
+    assert_eq!(plane.changes(), [Change::Registered(key)], "cached lookups are invalidated");
     assert_eq!(plane.counts().passwords, 1);
     assert_eq!(verdict(&plane, first.fingerprint, None), Verdict::Allow);
     let used = Operation::RecordUsage { used: vec![first.fingerprint], time: START };
     plane.run(used).expect("records");
     assert_eq!(plane.last_entry().subject, "password default/pump of device default/d1");
-    assert_eq!(password(&plane, "pump").expect("is there").status, Status::ACTIVE);
+    assert_eq!(password(&plane, "pump").expect("exists").status, Status::ACTIVE);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
     assert_eq!(plane.affected, [Affected::Credential(first.fingerprint)]);
     let suspended = Verdict::Deny(Cause::Password(State::Suspended));
@@ -73,48 +73,48 @@ fn a_password_is_set_used_and_cut() {
     plane.transition(selector("pump"), Transition::Reactivate).expect("reactivates");
     assert_eq!(verdict(&plane, first.fingerprint, None), Verdict::Allow);
     plane.transition(selector("pump"), REVOKE).expect("revokes");
-    let error = plane.run(set("pump", "d1", 2)).expect_err("revoked is for ever").to_string();
+    let error = plane.run(set("pump", "d1", 2)).expect_err("revocation is final").to_string();
     assert_eq!(error, "password default/pump is revoked; delete it first");
     plane.transition(selector("pump"), Transition::Delete).expect("deletes");
     assert_eq!(password(&plane, "pump"), None);
     assert_eq!(plane.counts().passwords, 0);
     plane.run(set("pump", "d2", 2)).expect("the name is free");
-    let second = password(&plane, "pump").expect("is there").fingerprint;
+    let second = password(&plane, "pump").expect("exists").fingerprint;
     assert_eq!(verdict(&plane, second, None), Verdict::Allow);
     let deleted = Verdict::Deny(Cause::Password(State::Deleted));
-    assert_eq!(verdict(&plane, first.fingerprint, None), deleted, "the one before stays out");
+    assert_eq!(verdict(&plane, first.fingerprint, None), deleted, "the old password stays denied");
 }
 
 #[test]
-fn another_password_ends_the_one_before() {
+fn a_new_password_denies_the_previous_one() {
     let mut plane = plane();
     plane.run(set("pump", "d1", 1)).expect("sets");
-    let first = password(&plane, "pump").expect("is there").fingerprint;
-    let error = plane.run(set("pump", "d2", 2)).expect_err("another device's").to_string();
+    let first = password(&plane, "pump").expect("exists").fingerprint;
+    let error = plane.run(set("pump", "d2", 2)).expect_err("d1 owns the username").to_string();
     assert!(error.starts_with("password default/pump is device d1's; give another username"), "{error}");
     plane.run(set("pump", "d1", 1)).expect("even the same verifier makes another credential");
-    let second = password(&plane, "pump").expect("is there").fingerprint;
-    assert!(plane.affected.contains(&Affected::Credential(first)), "its sessions are swept");
+    let second = password(&plane, "pump").expect("exists").fingerprint;
+    assert!(plane.affected.contains(&Affected::Credential(first)), "its sessions are re-evaluated");
     assert_eq!(verdict(&plane, first, None), Verdict::Deny(Cause::Password(State::Suspended)));
     assert_eq!(verdict(&plane, second, None), Verdict::Allow);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
     plane.run(set("pump", "d1", 3)).expect("sets");
-    let third = password(&plane, "pump").expect("is there");
-    assert_eq!(third.status.state, State::Suspended, "a new password undoes no suspension");
+    let third = password(&plane, "pump").expect("exists");
+    assert_eq!(third.status.state, State::Suspended, "a new password stays suspended");
     assert_eq!(verdict(&plane, third.fingerprint, None), Verdict::Deny(Cause::Password(State::Suspended)));
     assert_eq!((plane.counts().passwords, plane.counts().denied), (1, 3));
     plane.time = plane.time.plus(DENIED_AFTER_EXPIRY_MS + 2 * DAY);
     plane.run(set("valve", "d1", 4)).expect("prunes");
-    assert_eq!(plane.counts().denied, 1, "those replaced are forgotten, the suspended one is not");
+    assert_eq!(plane.counts().denied, 1, "only replaced passwords are pruned");
 }
 
 #[test]
-fn selectors_of_what_is_above_reach_passwords() {
+fn device_label_and_tenant_selectors_apply_to_passwords() {
     let mut plane = plane();
     plane.run(create_device("default", "d1", &[("site", "north")])).expect("creates");
     let certificate = plane.add("d1", 1, Some("ca"));
     plane.run(set("pump", "d1", 1)).expect("sets");
-    let fingerprint = password(&plane, "pump").expect("is there").fingerprint;
+    let fingerprint = password(&plane, "pump").expect("exists").fingerprint;
     let both = |plane: &Plane| (plane.verdict(&certificate), verdict(plane, fingerprint, None));
     let outcome = plane.transition(device("d1"), Transition::Suspend).expect("suspends");
     assert_eq!(outcome.changed, 2);
@@ -137,13 +137,13 @@ fn selectors_of_what_is_above_reach_passwords() {
 }
 
 #[test]
-fn a_session_with_both_falls_with_either() {
+fn a_session_with_certificate_and_password_is_denied_by_either() {
     let mut plane = Plane::new();
     let certificate = plane.add("d1", 1, Some("ca"));
     plane.run(set("pump", "d1", 1)).expect("sets");
-    let fingerprint = password(&plane, "pump").expect("is there").fingerprint;
+    let fingerprint = password(&plane, "pump").expect("exists").fingerprint;
     let required = Verdict::Deny(Cause::CertificateRequired);
-    assert_eq!(verdict(&plane, fingerprint, None), required, "a password is no certificate");
+    assert_eq!(verdict(&plane, fingerprint, None), required, "a certificate is still required");
     let both = |plane: &Plane| verdict(plane, fingerprint, Some(&certificate));
     assert_eq!(both(&plane), Verdict::Allow);
     plane.transition(selector("pump"), Transition::Suspend).expect("suspends");
@@ -154,7 +154,7 @@ fn a_session_with_both_falls_with_either() {
 }
 
 #[test]
-fn lists_are_by_username_and_filtered() {
+fn lists_are_sorted_by_username_and_filtered() {
     let mut plane = plane();
     for (username, device) in [("c", "d1"), ("a", "d2"), ("b", "d1")] {
         plane.run(set(username, device, 1)).expect("sets");
@@ -173,14 +173,14 @@ fn lists_are_by_username_and_filtered() {
 }
 
 #[test]
-fn what_is_refused() {
+fn invalid_password_commands_are_refused() {
     let mut plane = plane();
     for number in 0..PASSWORDS_PER_DEVICE_MAX {
         plane.run_unchecked(set(&format!("u{number}"), "d1", 1)).expect("sets");
     }
     let error = plane.run(set("more", "d1", 1)).expect_err("too many");
     assert!(matches!(error, Refusal::Limit { ref name, .. } if name == "passwords_per_device_max"));
-    plane.run(set("u0", "d1", 2)).expect("another one of the same username takes no room");
+    plane.run(set("u0", "d1", 2)).expect("a replacement does not count towards the limit");
     let Operation::SetPassword { mut password } = set("x", "d2", 1) else { panic!("sets") };
     for wrong in ["".to_owned(), "x".repeat(1_025)] {
         password.client_id = Some(wrong);
@@ -189,17 +189,17 @@ fn what_is_refused() {
     }
     plane.transition(device("d1"), REVOKE).expect("revokes");
     plane.run(set("u0", "d1", 3)).expect_err("the device is revoked");
-    plane.transition(selector("nobody"), Transition::Suspend).expect_err("there is none");
+    plane.transition(selector("nobody"), Transition::Suspend).expect_err("unknown username");
 }
 
 #[test]
 fn verifiers_have_ranges_and_are_not_printed() {
     let of = |salt: usize, iterations| Verifier::new(vec![7; salt], iterations, [7; 32], [7; 32]);
     for (salt, iterations) in [(8, 4_096), (64, 1_000_000)] {
-        of(salt, iterations).expect("at the edge");
+        of(salt, iterations).expect("at the limit");
     }
     for (salt, iterations) in [(7, 4_096), (65, 4_096), (8, 4_095), (8, 1_000_001)] {
-        of(salt, iterations).expect_err("beyond it");
+        of(salt, iterations).expect_err("out of range");
     }
     assert_eq!(format!("{:?}", verifier(7)), "Verifier { iterations: 4096, .. }");
     let command = Command::new("alice", START, set("pump", "d1", 7));
@@ -215,7 +215,8 @@ fn verifiers_have_ranges_and_are_not_printed() {
 const DEVICES: [&str; 2] = ["d1", "d2"];
 const USERNAMES: [&str; 3] = ["a", "b", "c"];
 
-/// By username: fingerprint, own status, device; and whatever was there before, with how it ended.
+/// Tracks each username's fingerprint, status and device, and the final state of each replaced or deleted
+/// password.
 #[derive(Default)]
 struct Model {
     devices: BTreeMap<&'static str, Status>,
@@ -237,8 +238,8 @@ impl Model {
     }
 
     fn change_password(&mut self, username: &'static str, transition: Transition) {
-        let (fingerprint, status, _) = self.passwords.get_mut(username).expect("was changed");
-        *status = status.apply(transition).expect("was carried out");
+        let (fingerprint, status, _) = self.passwords.get_mut(username).expect("exists");
+        *status = status.apply(transition).expect("the transition is legal");
         if transition == Transition::Delete {
             self.ended.insert(*fingerprint, State::Deleted);
             self.passwords.remove(username);
@@ -246,8 +247,8 @@ impl Model {
     }
 
     fn change_device(&mut self, device: &'static str, transition: Transition) {
-        let status = self.devices.get_mut(device).expect("was changed");
-        *status = status.apply(transition).expect("was carried out");
+        let status = self.devices.get_mut(device).expect("exists");
+        *status = status.apply(transition).expect("the transition is legal");
         if transition == Transition::Delete {
             self.devices.remove(device);
             let gone = self.passwords.extract_if(.., |_, (_, _, owner)| *owner == device);
@@ -307,7 +308,7 @@ fn step(plane: &mut Plane, model: &mut Model, [kind, a, b, c]: [u8; 4]) -> Resul
     prop_assert_eq!(plane.counts().passwords, model.passwords.len() as u64);
     prop_assert_eq!(plane.counts().denied, plane.view.denied_len() as u64);
     for (username, (_, status, _)) in &model.passwords {
-        prop_assert_eq!(password(plane, username).expect("is there").status, *status);
+        prop_assert_eq!(password(plane, username).expect("exists").status, *status);
     }
     Ok(())
 }
@@ -315,7 +316,7 @@ fn step(plane: &mut Plane, model: &mut Model, [kind, a, b, c]: [u8; 4]) -> Resul
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// [`Plane::run`] compares the view that events fed with that of a snapshot, after each command.
+    /// After each command, [`TestControlPlane::run`] also compares the view with one built from a snapshot.
     #[test]
     fn the_view_agrees_with_a_naive_model(steps in prop::collection::vec(any::<[u8; 4]>(), 1..60)) {
         let (mut plane, mut model) = (plane(), Model::default());

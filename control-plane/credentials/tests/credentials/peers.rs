@@ -1,4 +1,4 @@
-//! How broker nodes learn where the others are reached.
+//! Distribution of mesh addresses to broker nodes.
 
 use revoq_credentials::*;
 
@@ -14,11 +14,11 @@ fn plane() -> Plane {
     plane
 }
 
-/// The number of a broker node that joins; `certificate` makes its fingerprint.
+/// Joins a broker node and returns its id. `certificate` determines its fingerprint.
 fn join(plane: &mut Plane, named: &str, certificate: u8) -> NodeId {
     let fingerprint = Fingerprint([certificate; 32]);
     let node = NewNode { name: name(named), kind: NodeKind::Broker, address: None, fingerprint };
-    plane.run(Operation::JoinNode { token: TOKEN, node }).expect("joins").node.expect("has a number")
+    plane.run(Operation::JoinNode { token: TOKEN, node }).expect("joins").node.expect("has an id")
 }
 
 fn set(plane: &mut Plane, node: NodeId, address: &str) -> Result<Outcome, Refusal> {
@@ -34,17 +34,17 @@ fn peers(plane: &Plane) -> Vec<(u64, &str, &str)> {
 fn a_broker_is_a_peer_while_it_has_an_address() {
     let mut plane = plane();
     let (first, second) = (join(&mut plane, "b1", 11), join(&mut plane, "b2", 12));
-    assert_eq!(peers(&plane), [], "they have said nothing yet");
+    assert_eq!(peers(&plane), [], "no node has an address yet");
 
     set(&mut plane, first, "b1.example:7001").expect("sets");
     set(&mut plane, second, "[::1]:7002").expect("sets");
     assert_eq!(peers(&plane), [(2, "b1", "b1.example:7001"), (3, "b2", "[::1]:7002")]);
     let fingerprints: Vec<_> = plane.view.peers().map(|peer| peer.fingerprint.0[0]).collect();
     assert_eq!(fingerprints, [11, 12]);
-    assert_eq!(plane.affected, [], "no session depends on it");
+    assert_eq!(plane.affected, [], "no session is affected");
 
     set(&mut plane, first, "b1.example:7003").expect("moves");
-    set(&mut plane, second, "").expect("leaves the others");
+    set(&mut plane, second, "").expect("leaves the mesh");
     assert_eq!(plane.changes(), [Change::PeerGone(second)]);
     assert_eq!(peers(&plane), [(2, "b1", "b1.example:7003")]);
     plane.run(Operation::RemoveNode { node: first }).expect("removes");
@@ -52,7 +52,7 @@ fn a_broker_is_a_peer_while_it_has_an_address() {
 }
 
 #[test]
-fn an_address_that_stands_there_already_is_no_news() {
+fn an_unchanged_address_produces_no_event() {
     let mut plane = plane();
     let node = join(&mut plane, "b1", 11);
     assert_eq!(set(&mut plane, node, "b1:7001").expect("sets").changed, 1);
@@ -64,7 +64,7 @@ fn an_address_that_stands_there_already_is_no_news() {
 }
 
 #[test]
-fn only_broker_nodes_get_an_address_later() {
+fn only_broker_nodes_can_set_an_address() {
     let mut plane = plane();
     let node = join(&mut plane, "b1", 11);
     for (node, address, text) in [
@@ -78,10 +78,10 @@ fn only_broker_nodes_get_an_address_later() {
 }
 
 #[test]
-fn the_first_address_puts_the_mesh_in_use() {
+fn the_first_address_enables_the_mesh_feature() {
     let mut plane = plane();
     let node = join(&mut plane, "b1", 11);
-    assert!(query::features(&plane.store).expect("reads").is_empty(), "the first release knows all of that");
+    assert!(query::features(&plane.store).expect("reads").is_empty(), "no feature is needed yet");
     set(&mut plane, node, "b1:7001").expect("sets");
     assert_eq!(query::features(&plane.store).expect("reads"), ["mesh"]);
 }

@@ -1,5 +1,5 @@
-//! Policy commands and their events. After each command, [`Plane::run`] compares the view built from events
-//! with the view built from a snapshot.
+//! Policy commands and their events. After each command, [`TestControlPlane::run`] compares the view built
+//! from events with the view built from a snapshot.
 
 use proptest::prelude::*;
 use revoq_credentials::limits::POLICIES_PER_TENANT_MAX;
@@ -40,10 +40,10 @@ fn a_policy_is_applied_attached_changed_and_deleted() {
     let mut plane = Plane::new();
     plane.run(create_device("default", "d1", &[])).expect("creates");
     plane.run(apply("own", "allow connect", Some(Attachment::Tenant))).expect("applies");
-    assert!(plane.affected.is_empty(), "nobody is judged for it");
+    assert!(plane.affected.is_empty(), "no session is re-evaluated");
     assert_eq!(query::features(&plane.store).expect("reads"), ["policies"]);
     plane.run(attach("own", Attachment::Device(name("d1")), true)).expect("attaches");
-    assert_eq!(of_device(&plane, "d1"), ["device d1: own"], "once, by the first reason");
+    assert_eq!(of_device(&plane, "d1"), ["device d1: own"], "listed once, by first attachment");
     let changed = plane.run(apply("own", "allow connect\nallow publish a/#", None)).expect("applies");
     let again = plane.run(apply("own", "allow connect\nallow publish a/#", None)).expect("applies");
     assert_eq!((changed.changed, again.changed, again.unchanged), (1, 0, 1));
@@ -60,10 +60,10 @@ fn a_policy_is_applied_attached_changed_and_deleted() {
 }
 
 #[test]
-fn a_device_takes_its_attachments_with_it() {
+fn deleting_a_device_removes_its_attachments() {
     let mut plane = Plane::new();
     let unknown = apply("own", "allow connect", Some(Attachment::Device(name("d1"))));
-    assert!(matches!(plane.run(unknown.clone()), Err(Refusal::NotFound { .. })), "a wrong name is told");
+    assert!(matches!(plane.run(unknown.clone()), Err(Refusal::NotFound { .. })), "unknown device");
     plane.run(create_device("default", "d1", &[])).expect("creates");
     plane.run(unknown).expect("applies");
     plane.transition(device("d1"), Transition::Delete).expect("deletes");
@@ -72,7 +72,7 @@ fn a_device_takes_its_attachments_with_it() {
 }
 
 #[test]
-fn a_tenant_takes_its_policies_with_it_and_has_no_more_than_it_may() {
+fn policies_are_limited_per_tenant_and_deleted_with_it() {
     let mut plane = Plane::new();
     let t1: TenantName = name("t1");
     plane.run(Operation::CreateTenant { name: t1.clone() }).expect("creates");
@@ -87,7 +87,7 @@ fn a_tenant_takes_its_policies_with_it_and_has_no_more_than_it_may() {
     }
     let refused = plane.run(apply(POLICIES_PER_TENANT_MAX, None));
     assert!(matches!(refused, Err(Refusal::Limit { name, .. }) if name == "policies_per_tenant_max"));
-    plane.run(apply(0, None)).expect("one that is there has its place");
+    plane.run(apply(0, None)).expect("an existing policy can be updated at the limit");
     plane.transition(Selector::Tenant(t1.clone()), Transition::Delete).expect("deletes");
     assert_eq!(plane.view.policies(&t1), None);
     assert!(matches!(plane.run(apply(0, None)), Err(Refusal::NotFound { .. })));
@@ -96,7 +96,7 @@ fn a_tenant_takes_its_policies_with_it_and_has_no_more_than_it_may() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 50, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// By a list of pairs.
+    /// The model is a list of (policy, attachment) pairs.
     #[test]
     fn attachments_agree_with_a_naive_model(steps in prop::collection::vec((0..4_u8, 0..3_usize, 0..4_usize), 1..40)) {
         let mut plane = Plane::new();
@@ -151,7 +151,7 @@ fn topic_maps_are_set_and_deleted() {
         ours: ours.map(str::to_owned),
     };
     assert_eq!(maps, [of("v1/devices/me/rpc", None), of("v1/devices/me", Some("d/pump"))]);
-    assert!(policies.need_details(&name("pump")), "one has a label");
+    assert!(policies.need_details(&name("pump")), "one map uses a label");
     for theirs in ["v1/devices/me/rpc/#", "v1/devices/me/#"] {
         plane.run(set(map(theirs, "x/#"), false)).expect("deletes");
     }
@@ -160,7 +160,7 @@ fn topic_maps_are_set_and_deleted() {
 }
 
 #[test]
-fn what_is_no_topic_map_is_told() {
+fn invalid_topic_maps_are_rejected() {
     for (theirs, ours) in [
         ("v1/devices/me", "devices/${device}/#"),
         ("v1/+/me/#", "devices/${device}/#"),

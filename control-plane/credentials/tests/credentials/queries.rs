@@ -1,4 +1,4 @@
-//! Lists in pages, look-ups, standings.
+//! Paginated lists, lookups and effective certificate states.
 
 use revoq_credentials::query::{self, CertificateFilter, Page, PageToken};
 use revoq_credentials::*;
@@ -6,19 +6,19 @@ use revoq_rows::Write;
 
 use crate::support::*;
 
-/// All items of a list, page by page.
+/// Collects the items from all pages of a list.
 fn all<T>(mut page: impl FnMut(Option<&PageToken>) -> Page<T>) -> Vec<T> {
     let (mut items, mut token) = (Vec::new(), None);
     loop {
         let Page { items: more, next } = page(token.as_ref());
         items.extend(more);
         let Some(next) = next else { return items };
-        token = Some(next.to_string().parse().expect("its own text"));
+        token = Some(next.to_string().parse().expect("the token round-trips"));
     }
 }
 
 #[test]
-fn certificates_in_pages() {
+fn certificates_are_paginated() {
     let mut plane = Plane::new();
     let tenant = TenantName::default();
     let new: Vec<_> = (0..25)
@@ -50,7 +50,7 @@ fn certificates_in_pages() {
 }
 
 #[test]
-fn a_filter_that_matches_little_pages_on() {
+fn a_sparse_filter_scans_over_several_pages() {
     let mut plane = Plane::new();
     let new: Vec<_> = (0..60)
         .map(|number| {
@@ -69,7 +69,7 @@ fn a_filter_that_matches_little_pages_on() {
         query::list_certificates(&plane.store, &TenantName::default(), &filter, 1, token).expect("reads")
     });
     assert_eq!(found.len(), 1);
-    assert!(pages > 1, "no call looks at everything");
+    assert!(pages > 1, "a single call must not scan every row");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn tenants_devices_and_authorities() {
 }
 
 #[test]
-fn a_token_of_another_list_is_harmless() {
+fn a_page_token_from_another_list_is_harmless() {
     let plane = Plane::new();
     for text in ["ff", "00", "6365"] {
         let token: PageToken = text.parse().expect("hexadecimal");
@@ -119,11 +119,11 @@ fn a_token_of_another_list_is_harmless() {
 }
 
 #[test]
-fn standings() {
+fn the_effective_state_is_the_worst_of_certificate_and_owners() {
     let mut plane = Plane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let worst = |plane: &Plane| {
-        let certificate = plane.certificate(&new).expect("is there");
+        let certificate = plane.certificate(&new).expect("exists");
         query::standing(&plane.store, &certificate).expect("reads").worst()
     };
     assert_eq!(worst(&plane), State::Inactive);
@@ -134,9 +134,9 @@ fn standings() {
     plane.transition(device("d1"), Transition::Delete).expect("deletes");
     assert_eq!(worst(&plane), State::Deleted);
     plane.transition(authority_selector("ca"), REVOKE).expect("revokes");
-    let certificate = plane.certificate(&new).expect("is there");
+    let certificate = plane.certificate(&new).expect("exists");
     let authority = query::standing(&plane.store, &certificate).expect("reads").authority;
-    assert_eq!(authority.expect("is there").status.state, State::Revoked);
+    assert_eq!(authority.expect("exists").status.state, State::Revoked);
 }
 
 #[test]

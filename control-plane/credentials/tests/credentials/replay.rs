@@ -1,5 +1,5 @@
-//! A cluster that was restored from a backup denies what the lost one had denied, once its audit log is
-//! replayed.
+//! After the lost cluster's audit log is replayed, a cluster that was restored from a backup denies the same
+//! credentials as the lost cluster.
 
 use revoq_credentials::query::AuditHead;
 use revoq_credentials::replay::redo;
@@ -7,10 +7,10 @@ use revoq_credentials::*;
 
 use crate::support::*;
 
-/// Above what the lost cluster may have reached.
+/// Higher than any revision that the lost cluster can have reached.
 const REVISION: u64 = 1_000_000_000;
 
-/// Restored from `backup`, which was made at its last revision.
+/// Restores a cluster from a backup of `backup` at its latest revision.
 fn restore(backup: &Plane) -> Plane {
     let (store, revision) = (backup.store.clone(), Revision(REVISION));
     let view = snapshot_view(&store, revision);
@@ -32,7 +32,7 @@ fn restore(backup: &Plane) -> Plane {
 
 /// Replays the changes of `lost` since the backup, and returns the subjects that need manual action.
 fn replay(restored: &mut Plane, lost: &Plane) -> Vec<String> {
-    let from = query::restored(&restored.store).expect("reads").expect("it waits for the log").replayed;
+    let from = query::restored(&restored.store).expect("reads").expect("replay is pending").replayed;
     let mut left = Vec::new();
     for entry in query::audit(&lost.store, from.number, 1_000).expect("reads") {
         let redo = redo(&entry).expect("the entry is intact");
@@ -60,7 +60,7 @@ fn device(device: &str) -> Selector {
 }
 
 #[test]
-fn whatever_was_denied_after_the_backup_is_denied_again() {
+fn replay_restores_the_denials_made_after_the_backup() {
     let mut lost = Plane::new();
     let old: Vec<_> =
         ["kept", "revoked", "suspended", "back", "deleted"].into_iter().zip(1..).collect::<Vec<_>>();
@@ -74,7 +74,7 @@ fn whatever_was_denied_after_the_backup_is_denied_again() {
     lost.transition(device("back"), Transition::Suspend).expect("suspends");
     lost.transition(device("back"), Transition::Reactivate).expect("reactivates");
     lost.transition(device("deleted"), Transition::Delete).expect("deletes");
-    // Devices and certificates of which the backup knows nothing.
+    // Devices and certificates that are not in the backup.
     let labels = Labels::from([(name("line"), name("3"))]);
     let labelled = Operation::CreateDevice { tenant: name("default"), name: name("labelled pump"), labels };
     lost.run(labelled).expect("creates");
@@ -92,7 +92,7 @@ fn whatever_was_denied_after_the_backup_is_denied_again() {
     }
 
     let mut restored = restore(&backup);
-    assert_eq!(restored.verdict(&certificates[1]), Verdict::Allow, "the backup does not know");
+    assert_eq!(restored.verdict(&certificates[1]), Verdict::Allow, "revoked after the backup");
     assert_eq!(replay(&mut restored, &lost), Vec::<String>::new());
     for certificate in &certificates {
         assert_eq!(restored.verdict(certificate), lost.verdict(certificate), "{}", certificate.device);
@@ -105,7 +105,7 @@ fn whatever_was_denied_after_the_backup_is_denied_again() {
 }
 
 #[test]
-fn what_the_log_does_not_hold_is_told() {
+fn changes_that_cannot_be_replayed_are_reported() {
     let mut lost = Plane::new();
     let backup = copy(&lost);
     lost.run(create_authority("default", "other")).expect("creates");
@@ -121,25 +121,25 @@ fn what_the_log_does_not_hold_is_told() {
 }
 
 #[test]
-fn it_waits_until_somebody_says_that_the_log_is_complete() {
+fn a_restore_is_pending_until_replay_is_marked_complete() {
     let mut plane = restore(&Plane::new());
     let nodes = query::nodes(&plane.store).expect("reads");
     assert_eq!(nodes.len(), 1, "the lost replica is gone");
-    assert!(nodes[0].id.0 > 1_000, "its number may have been given to another one");
+    assert!(nodes[0].id.0 > 1_000, "the lost cluster may have assigned lower ids");
     let until = AuditHead { number: 99, hash: [7; 32] };
     plane
         .run_unchecked(Operation::NoteReplay { until, is_complete: false, progress: None })
-        .expect("notes it");
-    assert_eq!(query::restored(&plane.store).expect("reads").expect("waits").replayed, until);
-    plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("ends it");
+        .expect("records the progress");
+    assert_eq!(query::restored(&plane.store).expect("reads").expect("is pending").replayed, until);
+    plane.run(Operation::NoteReplay { until, is_complete: true, progress: None }).expect("completes");
     assert_eq!(query::restored(&plane.store).expect("reads"), None);
     plane
         .run(Operation::NoteReplay { until, is_complete: true, progress: None })
-        .expect_err("it waits for nothing");
+        .expect_err("no replay is pending");
 }
 
 #[test]
-fn times_are_read_as_they_are_shown() {
+fn timestamps_round_trip_through_text() {
     for time in [0, 951_782_400_000, 1_709_164_799_999, START.0, 253_402_300_799_999] {
         assert_eq!(Millis::parse(&Millis(time).to_string()), Some(Millis(time)));
     }

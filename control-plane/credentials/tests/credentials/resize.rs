@@ -12,7 +12,7 @@ fn resize(plane: &mut Plane, numbers: &[u64]) -> Result<Outcome, Refusal> {
     plane.run(Operation::Resize { replicas: numbers.iter().map(|number| seat(*number)).collect() })
 }
 
-/// Joins with a token of its own.
+/// Joins a replica with a new single-use token.
 fn join(plane: &mut Plane, number: u64) {
     let hash = [u8::try_from(number).expect("a small number"); 32];
     let token = JoinToken { hash, kind: NodeKind::Replica, uses_left: Some(1), expires: START.plus(DAY) };
@@ -28,23 +28,23 @@ fn seats(plane: &Plane) -> Vec<Seat> {
 }
 
 #[test]
-fn a_cluster_knows_which_replicas_it_is_to_have() {
+fn resize_and_join_update_the_desired_replicas() {
     let mut plane = Plane::new();
     assert_eq!(seats(&plane), []);
-    resize(&mut plane, &[1, 2]).expect("another one may come");
+    resize(&mut plane, &[1, 2]).expect("adds a replica");
     assert_eq!(seats(&plane), [seat(1), seat(2)]);
     assert!(query::features(&plane.store).expect("reads").contains(&"resize".to_owned()));
-    assert_eq!(resize(&mut plane, &[1, 2]).expect("that is so").unchanged, 1);
+    assert_eq!(resize(&mut plane, &[1, 2]).expect("changes nothing").unchanged, 1);
     [2, 3].into_iter().for_each(|number| join(&mut plane, number));
-    assert_eq!(seats(&plane), [seat(1), seat(2), seat(3)], "somebody wants the one with the token too");
+    assert_eq!(seats(&plane), [seat(1), seat(2), seat(3)], "joining adds a desired replica");
 
-    resize(&mut plane, &[2]).expect("the others are to go");
+    resize(&mut plane, &[2]).expect("drops the other replicas");
     let there_are = query::nodes(&plane.store).expect("reads").len();
-    assert_eq!((there_are, plane.last_entry().after), (3, "replica-2".to_owned()), "once they vote no more");
+    assert_eq!((there_are, plane.last_entry().after), (3, "replica-2".to_owned()), "nodes are removed later");
 }
 
 #[test]
-fn what_makes_no_sense_changes_nothing() {
+fn an_invalid_resize_changes_nothing() {
     let mut plane = Plane::new();
     let moved = Seat { address: "elsewhere:9440".to_owned(), ..seat(1) };
     let twice = Seat { address: seat(1).address, ..seat(2) };

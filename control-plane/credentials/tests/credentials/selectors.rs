@@ -5,7 +5,8 @@ use revoq_credentials::*;
 
 use crate::support::*;
 
-/// Two devices in the north with two certificates each, one in the south, a leaf without a label.
+/// Creates two devices labelled `north` with two certificates each, one labelled `south` with one, and an
+/// unlabelled device with a registered certificate.
 fn plant() -> (Plane, Vec<NewCertificate>) {
     let mut plane = Plane::new();
     plane.run(create_authority("default", "cb")).expect("creates");
@@ -27,13 +28,13 @@ fn plant() -> (Plane, Vec<NewCertificate>) {
     (plane, all)
 }
 
-/// The numbers (from 1) of the certificates that a selector names.
+/// Returns the 1-based positions in `all` of the certificates that `selector` matches.
 fn numbers(plane: &Plane, all: &[NewCertificate], selector: &Selector) -> Vec<usize> {
-    let selection = select(&plane.store, selector).expect("names something");
+    let selection = select(&plane.store, selector).expect("the selector matches");
     let fingerprints = selection.fingerprints();
     let mut numbers: Vec<_> = fingerprints
         .iter()
-        .map(|found| 1 + all.iter().position(|new| new.fingerprint == *found).expect("is one of all"))
+        .map(|found| 1 + all.iter().position(|new| new.fingerprint == *found).expect("a known certificate"))
         .collect();
     numbers.sort_unstable();
     numbers
@@ -49,7 +50,7 @@ fn issued_before(authority: Option<&str>, seconds: u64) -> Selector {
 }
 
 #[test]
-fn what_they_name() {
+fn each_selector_matches_the_expected_certificates() {
     let (plane, all) = plant();
     let serial = |issuer| Selector::Serial { issuer, serial: all[2].serial.clone() };
     for (selector, expected) in [
@@ -70,7 +71,7 @@ fn what_they_name() {
     ] {
         assert_eq!(numbers(&plane, &all, &selector), expected, "{selector}");
     }
-    let found = select(&plane.store, &authority_selector("ca")).expect("is there");
+    let found = select(&plane.store, &authority_selector("ca")).expect("exists");
     assert!(matches!(found, Selection::Authority(authority) if authority.name == name("ca")));
     for selector in [issued_before(None, 1), issued_before(Some("cb"), 4), label("east")] {
         assert!(matches!(select(&plane.store, &selector), Err(Error::Refused(Refusal::NotFound { .. }))));
@@ -78,7 +79,7 @@ fn what_they_name() {
 }
 
 #[test]
-fn several_are_counted_where_one_is_refused() {
+fn bulk_selectors_skip_illegal_transitions_and_single_ones_fail() {
     let (mut plane, all) = plant();
     plane.transition(Selector::Id(all[0].id), REVOKE).expect("revokes");
     plane.transition(Selector::Id(all[2].id), Transition::Suspend).expect("suspends");
@@ -94,10 +95,10 @@ fn several_are_counted_where_one_is_refused() {
     assert_eq!(plane.state(&all[0]), State::Revoked);
     let refusal = plane.transition(Selector::Fingerprint(all[0].fingerprint), Transition::Suspend);
     assert!(matches!(refusal, Err(Refusal::Illegal { from: State::Revoked, to: State::Suspended, .. })));
-    // A label leaves the devices alone.
+    // A label selector changes credentials, not their devices.
     plane.transition(label("south"), Transition::Delete).expect("deletes");
     let device =
-        query::device(&plane.store, &all[4].tenant, &all[4].device).expect("reads").expect("is there");
+        query::device(&plane.store, &all[4].tenant, &all[4].device).expect("reads").expect("exists");
     assert_eq!((device.status, device.certificates), (Status::ACTIVE, 0));
 }
 
@@ -119,9 +120,9 @@ fn leaves_with_one_serial_number_are_changed_together() {
     assert_eq!(plane.transition(selector, Transition::Suspend).expect("counts").unchanged, 2);
 }
 
-/// The first release stored a `T61String` or `BMPString` as the digits of its contents.
+/// The first release stored a `T61String` or `BMPString` as the hexadecimal digits of its contents.
 #[test]
-fn names_that_the_first_release_stored_are_found_as_they_are_printed() {
+fn issuers_stored_by_the_first_release_are_found_by_their_printed_form() {
     let mut plane = Plane::new();
     let new = NewCertificate {
         issuer_text: "CN=#0047007200f600df0065,O=#506c616e74202620436f,C=DE".to_owned(),
@@ -145,7 +146,7 @@ fn names_that_the_first_release_stored_are_found_as_they_are_printed() {
 }
 
 #[test]
-fn an_issuer_is_not_taken_for_another() {
+fn similar_issuer_names_do_not_match() {
     let (plane, all) = plant();
     for text in ["CN=ca,O=Plant", "CN=ca,C=DE,O=Plant", "CN=ca\\,O=Plant,C=DE", "", "ca"] {
         let selector =

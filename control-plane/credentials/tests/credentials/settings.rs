@@ -1,4 +1,4 @@
-//! Settings: defaults, ranges, remedies.
+//! Settings: defaults, ranges and error messages.
 
 use std::time::Duration;
 
@@ -15,12 +15,12 @@ fn definitions_agree_with_the_defaults() {
     let mut settings = Settings { will_on_cut: false, lease: Duration::from_secs(1), ..Settings::default() };
     for definition in definitions() {
         settings.set(definition.key, None).expect("a default is valid");
-        settings.set(definition.key, Some(definition.unset)).expect("so is what holds without a row");
+        settings.set(definition.key, Some(definition.unset)).expect("the unset value is valid");
         assert_eq!(Settings::default().show(definition.key).as_deref(), Some(definition.unset));
         assert!(!definition.description.is_empty());
     }
     assert_eq!(settings, Settings::default());
-    assert!(definitions().windows(2).all(|pair| pair[0].key < pair[1].key), "by key");
+    assert!(definitions().windows(2).all(|pair| pair[0].key < pair[1].key), "not sorted by key");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn refusals() {
 
 /// Input is converted to the first release's syntax before it is proposed: older replicas refuse other forms.
 #[test]
-fn durations_are_replicated_in_the_form_that_every_release_takes() {
+fn durations_are_replicated_in_a_form_that_every_release_accepts() {
     for (key, typed, expected) in [
         ("lease", "1m 30s", "90s"),
         ("lease", " 5 sec ", "5s"),
@@ -131,7 +131,7 @@ fn durations_are_replicated_in_the_form_that_every_release_takes() {
         ("stale_grace", "0", "0"),
         ("stale_grace", "never", "never"),
         ("client_certificate", "off", "off"),
-        // Refused in any form: the refusal repeats what was typed.
+        // Invalid in any form, so left unchanged for the error message to quote.
         ("lease", "1h 30m", "1h 30m"),
         ("lease", "5", "5"),
         ("lease", "200.5ms", "200.5ms"),
@@ -147,7 +147,7 @@ fn durations_are_replicated_in_the_form_that_every_release_takes() {
 }
 
 #[test]
-fn a_cluster_that_never_heard_of_anonymous_checks_nobody_until_it_is_told() {
+fn anonymous_is_unchecked_until_it_is_first_set() {
     let mut plane = Plane::new();
     let set = |value: Option<&str>| Operation::SetSetting {
         key: "anonymous".to_owned(),
@@ -159,14 +159,14 @@ fn a_cluster_that_never_heard_of_anonymous_checks_nobody_until_it_is_told() {
     assert_eq!(shown(&plane).as_deref(), Some("unchecked"));
     plane.run(set(Some("refuse"))).expect("sets");
     plane.run(set(None)).expect("sets");
-    assert_eq!(shown(&plane).as_deref(), Some("allow"), "the default, and not what was before");
+    assert_eq!(shown(&plane).as_deref(), Some("allow"), "a reset selects the default value");
     assert_eq!(plane.view.settings().anonymous, Anonymous::Allow);
     plane.run(set(Some("unchecked"))).expect("sets");
     assert_eq!(shown(&plane).as_deref(), Some("unchecked"));
 }
 
 #[test]
-fn withholding_payloads_needs_a_feature_and_leaves_the_older_command_as_it_was() {
+fn withholding_payloads_needs_a_feature_and_a_new_command() {
     let mut plane = Plane::new();
     for value in ["withhold", "nothing"] {
         let refusal = plane.run(set("message_access", Some(value))).expect_err("as older replicas do");

@@ -18,7 +18,8 @@ fn statuses() -> Vec<Status> {
     ]
 }
 
-/// Rows: states, suspended twice and deleted twice; columns: suspend, reactivate, revoke, delete.
+/// The rows follow [`statuses`], and the columns are suspend, reactivate, revoke and delete. A cell holds the
+/// new state, or `from > to` for an illegal transition.
 #[test]
 fn table_of_all_pairs() {
     const TABLE: &str = "
@@ -45,7 +46,7 @@ fn table_of_all_pairs() {
 }
 
 #[test]
-fn what_goes_with_a_state() {
+fn a_status_tracks_its_previous_state_and_revocation_reason() {
     let suspended = Status::INACTIVE.apply(Transition::Suspend).expect("legal");
     assert_eq!(suspended.before_suspension, Some(State::Inactive));
     assert_eq!(suspended.apply(Transition::Reactivate), Ok(Status::INACTIVE));
@@ -53,7 +54,7 @@ fn what_goes_with_a_state() {
     assert_eq!(revoked.before_suspension, None);
     assert_eq!(revoked.reason, Some(RevocationReason::KeyCompromise));
     let deleted = revoked.apply(Transition::Delete).expect("legal");
-    assert_eq!(deleted.reason, Some(RevocationReason::KeyCompromise), "a deleted one keeps its reason");
+    assert_eq!(deleted.reason, Some(RevocationReason::KeyCompromise), "deletion keeps the reason");
     assert_eq!(Status::ACTIVE.apply(Transition::Delete).expect("legal").reason, None);
 }
 
@@ -84,7 +85,7 @@ fn illegal_combinations_do_not_exist() {
 }
 
 #[test]
-fn numbers_are_those_of_the_wire() {
+fn codes_match_the_wire_format() {
     assert_eq!(State::ALL.map(State::code), [1, 2, 3, 4, 5]);
     let reasons: Vec<u8> = RevocationReason::ALL.iter().map(|reason| reason.code()).collect();
     assert_eq!(reasons, [0, 1, 2, 3, 4, 5, 6, 9, 10]);

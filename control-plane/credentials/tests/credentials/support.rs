@@ -19,7 +19,7 @@ pub(crate) struct Plane {
 }
 
 impl Plane {
-    /// Initialized, with authority `default/ca`.
+    /// Returns an initialized control plane with the authority `default/ca`.
     pub(crate) fn new() -> Plane {
         let mut plane = Plane::empty();
         plane.run(initialize()).expect("initializes");
@@ -32,7 +32,7 @@ impl Plane {
         Plane { store, view, revision: Revision(0), time: START, event: None, affected: Vec::new() }
     }
 
-    /// Applies, commits, and checks the invariants.
+    /// Applies and commits an operation, then checks the invariants.
     pub(crate) fn run(&mut self, operation: Operation) -> Result<Outcome, Refusal> {
         let before = self.store.clone();
         let head = query::audit_head(&self.store).expect("reads").map_or(0, |head| head.number);
@@ -58,7 +58,7 @@ impl Plane {
         self.revision.0 += 1;
         let command = Command::new("alice", self.time, operation);
         let command = Command::decode(&command.encode()).expect("decodes what it encodes");
-        let applied = apply(&self.store, self.revision, &command).expect("the store is sound");
+        let applied = apply(&self.store, self.revision, &command).expect("the store is readable");
         self.store.commit(&applied.writes);
         self.affected = match &applied.event {
             Some(event) => {
@@ -80,7 +80,8 @@ impl Plane {
         self.run(Operation::Transition { selector, transition, comment: String::new() })
     }
 
-    /// Issued by `default/ca`, or registered; the device is created. Numbers make different certificates.
+    /// Adds a certificate that `authority` issued, or registers one if `authority` is `None`. Creates the
+    /// device if necessary. Each `number` gives a different certificate.
     pub(crate) fn add(&mut self, device: &str, number: u32, authority: Option<&str>) -> NewCertificate {
         let new = certificate("default", device, number, authority, self.time);
         self.run(Operation::AddCertificate { certificate: Box::new(new.clone()) }).expect("adds");
@@ -92,7 +93,7 @@ impl Plane {
     }
 
     pub(crate) fn state(&self, new: &NewCertificate) -> State {
-        self.certificate(new).expect("is there").status.state
+        self.certificate(new).expect("exists").status.state
     }
 
     pub(crate) fn verdict(&self, new: &NewCertificate) -> Verdict {
@@ -113,7 +114,7 @@ impl Plane {
     }
 }
 
-/// The rows but those of the audit log, and of features: a refused command needs its feature as well.
+/// Returns all rows except the audit log and the features in use, which a refused command also updates.
 fn without_audit(store: &MemoryStore) -> Vec<(Vec<u8>, Vec<u8>)> {
     let audit = |key: &[u8]| [b"ah", b"an", b"fe"].iter().any(|table| key.starts_with(*table));
     store.rows().filter(|(key, _)| !audit(key)).map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
@@ -153,12 +154,12 @@ pub(crate) fn anonymous(tenant: &str) -> Principal {
     Principal { tenant: name(tenant), device: None, credential: Credential::Anonymous, secret: None }
 }
 
-/// Any name or id.
+/// Parses a name or identifier of any type.
 pub(crate) fn name<T: std::str::FromStr<Err = NameError>>(text: &str) -> T {
     text.parse().expect("a valid name")
 }
 
-/// Any name of a device, rich in characters that a normal form joins or moves.
+/// Generates device names with many characters that Unicode normalization composes or reorders.
 pub(crate) fn device_name() -> impl Strategy<Value = DeviceName> {
     let character = prop_oneof![
         proptest::char::range(' ', '~'),

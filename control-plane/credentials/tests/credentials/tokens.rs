@@ -37,7 +37,7 @@ fn plane() -> Plane {
 }
 
 #[test]
-fn a_token_falls_with_itself_its_device_and_its_tenant() {
+fn a_token_is_denied_directly_or_through_its_device_or_tenant() {
     let mut plane = plane();
     plane.run(add(1, "pump", None)).expect("adds");
     plane.run(add(2, "pump", None)).expect("adds another");
@@ -64,22 +64,22 @@ fn a_token_falls_with_itself_its_device_and_its_tenant() {
     plane.run(change(token(1), Transition::Delete)).expect("deletes");
     assert_eq!(verdict(&plane, 1, None), Verdict::Deny(Cause::Token(State::Deleted)));
     assert_eq!(query::token_by_id(&plane.store, &TokenId::of(&fingerprint(1))), Ok(None));
-    plane.run(add(1, "valve", None)).expect("is free again");
+    plane.run(add(1, "valve", None)).expect("a deleted token can be reused");
     assert_eq!(verdict(&plane, 1, None), Verdict::Allow);
 }
 
 #[test]
-fn a_token_is_one_devices_and_no_username() {
+fn a_token_belongs_to_one_device_and_cannot_be_a_username() {
     let mut plane = plane();
     plane.run(add(1, "pump", None)).expect("adds");
-    let exists = plane.run(add(1, "valve", None)).expect_err("it is the pump's");
+    let exists = plane.run(add(1, "valve", None)).expect_err("the pump owns the token");
     assert!(exists.to_string().contains("it is one of device pump;"), "{exists}");
     plane.run(Operation::CreateTenant { name: name("other") }).expect("creates");
     let mut elsewhere = add(1, "valve", None);
     if let Operation::AddToken { token } = &mut elsewhere {
         token.tenant = name("other");
     }
-    let exists = plane.run(elsewhere).expect_err("it is the pump's").to_string();
+    let exists = plane.run(elsewhere).expect_err("the pump owns the token").to_string();
     assert!(exists.contains("it is one of another tenant;") && !exists.contains("pump"), "{exists}");
     let set = |as_token| Operation::SetPassword {
         password: Box::new(NewPassword {
@@ -91,16 +91,16 @@ fn a_token_is_one_devices_and_no_username() {
             as_token,
         }),
     };
-    let taken = plane.run(set(Some(fingerprint(1)))).expect_err("it is a token");
+    let taken = plane.run(set(Some(fingerprint(1)))).expect_err("the username is a token");
     assert!(taken.to_string().starts_with("username `…` exists already; it is a token"), "{taken}");
     plane.run(set(Some(fingerprint(2)))).expect("sets");
 }
 
 #[test]
-fn a_token_ends_when_it_was_to() {
+fn a_token_expires_at_not_after() {
     let mut plane = plane();
     let end = plane.time.plus(DAY);
-    let passed = plane.run(add(1, "pump", Some(plane.time.minus(1)))).expect_err("it has passed");
+    let passed = plane.run(add(1, "pump", Some(plane.time.minus(1)))).expect_err("expired");
     assert!(matches!(passed, Refusal::Invalid { .. }), "{passed}");
     plane.run(add(1, "pump", Some(end))).expect("adds");
     assert_eq!(verdict(&plane, 1, Some(end)), Verdict::Allow);
@@ -122,7 +122,7 @@ fn tokens_are_counted_and_listed() {
     assert_eq!([listed(None), listed(Some("pump")), listed(Some("nobody"))], [3, 2, 0]);
     let used = vec![fingerprint(1), fingerprint(9)];
     plane.run(Operation::RecordUsage { used, time: plane.time }).expect("records");
-    let used = query::token(&plane.store, &fingerprint(1)).expect("reads").expect("is there");
+    let used = query::token(&plane.store, &fingerprint(1)).expect("reads").expect("exists");
     assert_eq!((used.status.state, used.first_used), (State::Active, Some(plane.time)));
     for number in 10..10 + u8::try_from(limits::TOKENS_PER_DEVICE_MAX).expect("a small number") - 2 {
         plane.run(add(number, "pump", None)).expect("adds");
@@ -132,7 +132,7 @@ fn tokens_are_counted_and_listed() {
 }
 
 #[test]
-fn texts_of_tokens() {
+fn token_text_is_validated_and_redacted() {
     for good in ["A1_B2-", "q2w3e4r5t6y7u8i9o0pa", &"x".repeat(128), "$special!"] {
         good.parse::<TokenText>().expect(good);
     }
@@ -140,14 +140,14 @@ fn texts_of_tokens() {
         ["", "short", "with space", "a/b/c/d", "wild+card", "wild#card", "\u{fc}mlaut-x", &"x".repeat(129)]
     {
         let error = bad.parse::<TokenText>().expect_err(bad).to_string();
-        assert!(bad.is_empty() || !error.contains(bad), "it is a secret: {error}");
+        assert!(bad.is_empty() || !error.contains(bad), "the error leaks the token: {error}");
     }
     let text: TokenText = "secret-token".parse().expect("good");
     assert_eq!(format!("{text:?}"), "TokenText(…)");
 }
 
 #[test]
-fn verifiers_of_mosquitto_are_stored_beside_those_of_scram() {
+fn mosquitto_and_scram_verifiers_round_trip() {
     let of = |code| MosquittoAlgorithm::from_code(code).expect("known");
     let hash = MosquittoHash::new(of(7), 101, vec![1; 12], [5; 64]).expect("in range");
     for verifier in
@@ -155,7 +155,7 @@ fn verifiers_of_mosquitto_are_stored_beside_those_of_scram() {
     {
         let bytes = minicbor::to_vec(&verifier).expect("encodes");
         assert_eq!(minicbor::decode::<Verifier>(&bytes).expect("decodes"), verifier);
-        assert!(!format!("{verifier:?} {verifier}").contains("[5"), "it is a secret");
+        assert!(!format!("{verifier:?} {verifier}").contains("[5"), "the hash is leaked");
     }
     MosquittoHash::new(of(6), 0, vec![1; 12], [5; 64]).expect_err("no iterations");
     MosquittoHash::new(of(6), 1, Vec::new(), [5; 64]).expect_err("no salt");

@@ -1,11 +1,11 @@
-//! The view by itself: order of causes, settings, stale events.
+//! The view in isolation: precedence of rejection causes, settings, and stale events.
 
 use revoq_credentials::*;
 
 use crate::support::*;
 
 #[test]
-fn the_first_cause_counts() {
+fn rejection_causes_have_a_fixed_precedence() {
     let mut plane = Plane::new();
     let new = plane.add("d1", 1, Some("ca"));
     let late = new.not_after.plus(1);
@@ -23,7 +23,7 @@ fn the_first_cause_counts() {
 }
 
 #[test]
-fn an_expired_authority_lets_nobody_in() {
+fn an_expired_authority_denies_its_certificates() {
     let mut plane = Plane::new();
     let short = Authority { not_after: START.plus(DAY), ..authority("default", "short") };
     plane.run(Operation::CreateAuthority { authority: short }).expect("creates");
@@ -75,13 +75,13 @@ fn denied(number: u8) -> Change {
 }
 
 #[test]
-fn events_that_are_older_are_passed_over() {
+fn stale_events_are_ignored() {
     let mut view = View::new();
     let one = Affected::Credential(Fingerprint([1; 32]));
     assert_eq!(view.apply(&event(5, vec![denied(1)])), [one]);
     assert_eq!(view.apply(&event(4, vec![Change::Allowed(Fingerprint([1; 32]))])), []);
     assert_eq!((view.revision(), view.denied_len()), (Revision(5), 1));
-    // An event in parts.
+    // An event can arrive in several parts with the same revision.
     assert_eq!(view.apply(&event(5, vec![denied(2)])), [Affected::Credential(Fingerprint([2; 32]))]);
     view.advance(Revision(9));
     view.advance(Revision(3));
@@ -90,17 +90,17 @@ fn events_that_are_older_are_passed_over() {
 }
 
 #[test]
-fn settings_of_a_newer_control_plane_are_passed_over() {
+fn unknown_settings_and_values_are_ignored() {
     let mut view = View::new();
     let setting = |key: &str, value: &str| Change::Setting { key: key.to_owned(), value: value.to_owned() };
     let changes =
         vec![setting("from_the_future", "1"), setting("stale_new", "maybe"), setting("lease", "5s")];
-    assert_eq!(view.apply(&event(1, changes)), [], "and a value that is in force already affects nobody");
+    assert_eq!(view.apply(&event(1, changes)), [], "an unchanged value affects no client either");
     assert_eq!(view.settings(), &Settings::default());
 }
 
 #[test]
-fn clones_are_apart() {
+fn clones_are_independent() {
     let mut view = View::new();
     view.apply(&event(1, vec![denied(1)]));
     let clone = view.clone();
@@ -110,7 +110,7 @@ fn clones_are_apart() {
 }
 
 #[test]
-fn causes_can_be_read() {
+fn rejection_causes_have_readable_text() {
     for (cause, text) in [
         (Cause::Certificate(State::Revoked), "certificate revoked"),
         (Cause::Authority(State::Suspended), "authority suspended"),

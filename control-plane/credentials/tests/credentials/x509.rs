@@ -1,4 +1,4 @@
-//! Certificates as bytes.
+//! Parsing of DER certificates, distinguished names and device URIs.
 
 use proptest::prelude::*;
 use rcgen::{BasicConstraints, CertificateParams, DnType, DnValue, IsCa, KeyPair, SanType};
@@ -36,7 +36,7 @@ fn version_3() {
     assert_eq!(parsed.common_name.as_deref(), Some(" d1+x "));
     assert!(parsed.key.can_authenticate() && parsed.key.to_string() == "P-256");
     assert_eq!(parsed.uris, ["https://example.com", uri]);
-    assert_eq!(parsed.device_uri().expect("ours").to_string(), uri);
+    assert_eq!(parsed.device_uri().expect("a device URI").to_string(), uri);
     assert!(der.windows(parsed.spki.len()).any(|part| part == parsed.spki));
 }
 
@@ -74,7 +74,7 @@ fn names_in_older_string_types() {
 }
 
 #[test]
-fn names_of_attributes_and_what_is_not_escaped() {
+fn pasted_names_may_use_attribute_aliases_and_unescaped_values() {
     for (pasted, plain) in [
         ("CN=a+OU=b,O=c", "CN=a+OU=b,O=c"),
         ("CN = a + OU = b, O = c", "CN=a+OU=b,O=c"),
@@ -92,7 +92,7 @@ fn names_of_attributes_and_what_is_not_escaped() {
 }
 
 #[test]
-fn leaves_that_say_ca_true() {
+fn the_ca_flag_is_parsed() {
     let der = leaf(|params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained));
     assert!(parse(&der).expect("a certificate").is_ca);
 }
@@ -126,7 +126,7 @@ fn times() {
 }
 
 #[test]
-fn what_is_not_one_certificate() {
+fn input_must_be_exactly_one_certificate() {
     let good = leaf(|_| {});
     assert_eq!(parse(&[]), Err(X509Error::Empty));
     assert_eq!(parse(b"\n-----BEGIN CERTIFICATE-----"), Err(X509Error::Pem));
@@ -144,10 +144,10 @@ fn what_is_not_one_certificate() {
 }
 
 #[test]
-fn no_damage_is_a_panic() {
+fn corrupt_certificates_cause_no_panic() {
     for der in [V1.to_vec(), leaf(|_| {})] {
         for length in 0..der.len() {
-            assert!(parse(&der[..length]).is_err(), "cut after {length}");
+            assert!(parse(&der[..length]).is_err(), "truncated to {length} bytes");
         }
         for index in 0..der.len() {
             for bit in [1, 0x20, 0x80] {
@@ -166,13 +166,13 @@ fn device_uris() {
     assert_eq!((uri.tenant.as_str(), uri.device.as_str()), ("t1", "00:11:22@x"));
     assert_eq!(uri.to_string().parse(), Ok(uri));
     for bad in ["", "urn:revoq:t1", "urn:revoq:T1:d", "urn:revoq:t1:", "urn:other:t1:d", "URN:revoq:t1:d"] {
-        let error: NameError = bad.parse::<DeviceUri>().expect_err("not ours");
+        let error: NameError = bad.parse::<DeviceUri>().expect_err("not a device URI");
         assert!(!error.rule.is_empty());
     }
 }
 
 #[test]
-fn device_uris_are_percent_encoded_in_one_way() {
+fn device_uris_have_one_canonical_percent_encoding() {
     for (device, encoded) in [
         ("Pumpe 7 (S\u{fc}d)", "Pumpe%207%20%28S%C3%BCd%29"),
         ("CN=x, O=y", "CN%3Dx%2C%20O%3Dy"),
@@ -187,13 +187,13 @@ fn device_uris_are_percent_encoded_in_one_way() {
     for bad in [
         "S%c3%bcd",  // lower case
         "%61",       // needs no encoding
-        "a b",       // needs it
-        "S\u{fc}d",  // so does this
+        "a b",       // must be encoded
+        "S\u{fc}d",  // must be encoded
         "Su%CC%88d", // not in normal form
         "%20a",      // white space at an end
         "a%2Fb",     // a slash
         "a%00",      // a control character
-        "%FC",       // no UTF-8
+        "%FC",       // not UTF-8
         "100%",
         "%2",
         "%zz",
@@ -206,7 +206,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn device_uris_hold_any_name(device in device_name()) {
+    fn any_device_name_round_trips_through_a_uri(device in device_name()) {
         let uri = DeviceUri { tenant: TenantName::default(), device };
         let text = uri.to_string();
         prop_assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:@%".contains(&byte)), "{}", text);

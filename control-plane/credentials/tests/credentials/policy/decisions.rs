@@ -58,12 +58,12 @@ fn the_first_statement_that_matches_decides() {
 }
 
 #[test]
-fn without_a_statement_the_answer_is_no() {
+fn requests_are_denied_by_default() {
     let nothing = Rules::compile([], &Subject::default());
     assert_eq!((nothing.connect(), nothing.publish("a", QOS[0], false)), (NO_MATCH, NO_MATCH));
 }
 
-/// For each QoS, without and with RETAIN: whether the statement is about such a message.
+/// Each row says whether the statement applies to a message at each QoS, without and with RETAIN.
 #[test]
 fn conditions() {
     for (text, expected) in [
@@ -81,7 +81,7 @@ fn conditions() {
     }
     let allow = rules("allow connect,publish,subscribe a qos 1 retain yes", &Subject::default());
     assert_eq!(QOS.map(|qos| allow.subscribe("a", qos).allowed), [true, true, false]);
-    assert_eq!(allow.connect(), allowed(0), "conditions are about topics");
+    assert_eq!(allow.connect(), allowed(0), "conditions do not apply to CONNECT");
     let deny = rules("deny subscribe a qos 1", &Subject::default());
     assert_eq!(QOS.map(|qos| deny.subscribe("a", qos).by.is_some()), [false, true, true]);
 }
@@ -107,7 +107,7 @@ fn variables() {
         assert_eq!(allow.publish("a/c+/b", QOS[0], false), NO_MATCH);
         assert_eq!(allow.subscribe("a/b", QOS[0]), NO_MATCH);
         let deny = rules(&format!("deny publish,subscribe a/{variable}/# qos 2 retain yes"), &subject);
-        assert_eq!(deny.connect(), NO_MATCH, "it is not about CONNECT");
+        assert_eq!(deny.connect(), NO_MATCH, "the statement does not cover CONNECT");
         for topic in ["b", "$SYS/b"] {
             assert_eq!(deny.publish(topic, QOS[0], false), denied(0), "{variable} {topic}");
             assert_eq!(deny.subscribe(topic, QOS[0]), denied(0), "{variable} {topic}");
@@ -116,7 +116,7 @@ fn variables() {
 }
 
 #[test]
-fn values_that_reach_beyond_their_level_are_not_used() {
+fn values_that_are_not_one_literal_level_are_not_substituted() {
     for value in
         ["", "/", "a/b", "+", "a#", "a\0"].map(Value::Known).into_iter().chain([Value::Unset, Value::Secret])
     {

@@ -1,4 +1,4 @@
-//! Policies: their text, their order, and what they decide.
+//! Policies: syntax, encoding, evaluation order and decisions.
 
 mod decisions;
 mod encoding;

@@ -51,13 +51,13 @@ fn matches(filter: &str, topic: &str) -> bool {
     !is_hidden && levels(&filter.split('/').collect::<Vec<_>>(), &topic.split('/').collect::<Vec<_>>())
 }
 
-/// Which of [`TOPICS`] match.
+/// Returns whether `filter` matches each of [`TOPICS`].
 fn matched(filter: &str) -> Vec<bool> {
     TOPICS.iter().map(|topic| matches(filter, topic)).collect()
 }
 
 #[test]
-fn each_filter_beside_each_topic_and_each_other_filter() {
+fn matching_containment_and_overlap_agree_with_the_reference() {
     let matched: Vec<Vec<bool>> = FILTERS.iter().map(|filter| matched(filter)).collect();
     for (filter, own) in FILTERS.iter().zip(&matched) {
         let statements = policy(&format!("allow publish,subscribe {filter}\ndeny subscribe {filter}"));
@@ -80,7 +80,7 @@ fn each_filter_beside_each_topic_and_each_other_filter() {
     }
 }
 
-/// A statement as it is written.
+/// The reference's representation of a policy statement.
 #[derive(Debug, Clone)]
 struct Written {
     allow: bool,
@@ -170,7 +170,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn policies_agree_with_a_naive_reading(
+    fn policies_agree_with_a_naive_evaluation(
         statements in prop::collection::vec(written(), 1..12),
         device in prop::sample::select(&[Some("a"), Some("ab"), Some("$x"), Some(""), Some("a/b"), None][..]),
         filters in prop::collection::vec(prop::sample::select(&FILTERS[..]), 4),

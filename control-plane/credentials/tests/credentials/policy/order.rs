@@ -16,7 +16,7 @@ fn device(device: &str) -> Attachment {
     Attachment::Device(name(device))
 }
 
-/// With policies of these names.
+/// Returns a fixed set of policies with the given attachments.
 fn policies(attached: &[(Attachment, &str)]) -> Policies {
     let mut policies = Policies::default();
     for letter in ["z", "y", "e", "d", "c", "b", "a"] {
@@ -70,7 +70,7 @@ fn details_are_needed_where_labels_or_credentials_decide() {
     for variable in ["label.site", "username", "cert.cn", "cert.san.uri"] {
         let text = format!("allow connect\ndeny publish x/${{{variable}}}/#");
         one.set(policy("b", &text));
-        assert!(!needs(&one), "another device's");
+        assert!(!needs(&one), "the policy applies to another device");
         one.set(policy("a", &text));
         assert!(needs(&one), "{variable}");
         one.set(policy("a", "allow connect"));

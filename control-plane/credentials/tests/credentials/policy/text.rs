@@ -1,4 +1,4 @@
-//! Policies as people write them.
+//! Parsing and printing of policy text.
 
 use proptest::prelude::*;
 use revoq_credentials::limits::{PATTERN_BYTES_MAX, STATEMENTS_PER_POLICY_MAX};
@@ -11,7 +11,7 @@ fn parse(text: &str) -> Result<Policy, PolicyError> {
 }
 
 #[test]
-fn forms_that_people_type() {
+fn accepted_syntax_is_normalized() {
     for (typed, normal) in [
         ("allow connect", "allow connect"),
         ("\u{feff}# Title\r\n\r\n\tALLOW  Connect\t# all of them\r\n", "allow connect"),
@@ -20,7 +20,7 @@ fn forms_that_people_type() {
         ("allow publish,publish a", "allow publish a"),
         ("deny publish a RETAIN True QoS 2", "deny publish a qos 2 retain yes"),
         ("deny publish a retain no #qos 2", "deny publish a retain no"),
-        // A `#` in the place of the filter is one.
+        // A `#` in the filter's position is a filter, not a comment.
         ("allow publish #", "allow publish #"),
         ("allow publish # # everything", "allow publish #"),
         ("allow publish # qos 1", "allow publish # qos 1"),
@@ -39,7 +39,7 @@ fn forms_that_people_type() {
 }
 
 #[test]
-fn errors_name_the_line_what_stands_there_and_a_remedy() {
+fn errors_name_the_line_the_token_and_a_remedy() {
     for (text, message) in [
         ("", "line 1, at its end: give at least one statement, such as allow connect"),
         ("# nothing\n\n", "line 2, at its end: give at least one"),
@@ -142,7 +142,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_parsed_is_printed_and_encoded(pieces in prop::collection::vec(piece(), 0..12)) {
+    fn parsed_policies_round_trip_through_text_and_cbor(pieces in prop::collection::vec(piece(), 0..12)) {
         let text = format!("allow publish {}", pieces.concat());
         match parse(&text) {
             Ok(policy) => {
