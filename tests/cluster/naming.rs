@@ -40,7 +40,7 @@ async fn authorities_with_the_same_name_are_distinguished_by_key() -> Result<()>
     ensure!(state(&lab, "old-1").await? == "revoked" && state(&lab, "new-1").await? == "inactive");
     // The name alone still selects the certificates of both.
     let dry = lab.revoqctl_ok(&[&revoke[..], &["CN=Factory CA", "--dry-run"]].concat()).await?;
-    ensure!(dry.contains("1 certificate, 1 already so"), "{dry}");
+    ensure!(dry.contains("1 certificate, 1 unchanged"), "{dry}");
     let audited = lab.revoqctl_ok(&["audit", "list"]).await?;
     ensure!(audited.contains("not_found"), "the failed request is not audited: {audited}");
     lab.cluster.shutdown().await;

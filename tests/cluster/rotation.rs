@@ -37,11 +37,11 @@ async fn queued_messages_survive_when_a_certificate_is_superseded() -> Result<()
     lab.connect(0, &other, "publisher").await?.publish_acknowledged("commands", "open").await?;
 
     // A dry run reports what a plain revocation would discard. Superseding discards nothing.
-    let kept = "1 kept session of absent clients would be discarded with 1 waiting message";
+    let kept = "1 persistent session of offline clients would be discarded with 1 queued message";
     let told = revoke(&lab, &old, &["--dry-run"]).await?;
     ensure!(told.contains(kept), "{told}");
     let told = revoke(&lab, &old, &["--reason", "superseded", "--dry-run"]).await?;
-    ensure!(!told.contains("kept"), "{told}");
+    ensure!(!told.contains("persistent"), "{told}");
 
     revoke(&lab, &old, &["--reason", "superseded", "--wait"]).await?;
     let (mut client, present) = lasting(&lab, &new).await?;

@@ -65,9 +65,9 @@ async fn sessions_end_when_their_token_expires() -> Result<()> {
 async fn an_invalid_token_is_refused_with_a_remedy() -> Result<()> {
     let lab = Lab::start(1, 0).await?;
     for (until, remedy) in [
-        ("soon", "how long from now (90d)"),
-        ("2020-01-01", "give a time that is to come"),
-        ("1h ago", "give a time that is to come"),
+        ("soon", "a duration from now (90d)"),
+        ("2020-01-01", "give a future time"),
+        ("1h ago", "give a future time"),
     ] {
         let refused = lab.revoqctl(&["token", "create", "meter", "--until", until]).await?;
         let is_told = ["--until", until, remedy].iter().all(|part| refused.err.contains(part));

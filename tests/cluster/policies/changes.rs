@@ -42,7 +42,7 @@ async fn live_sessions_keep_only_the_permissions_that_remain() -> Result<()> {
         ensure!(reason == ReasonCode::NotAuthorized, raw.failed("expected CONNECT to be denied"));
     }
     let refused = lab.revoqctl_ok(&["session", "refused"]).await?;
-    ensure!(refused.contains("a policy denies it"), "{refused}");
+    ensure!(refused.contains("connection denied by policy"), "{refused}");
     lab.cluster.shutdown().await;
     Ok(())
 }

@@ -41,7 +41,7 @@ async fn changing_a_topic_map_ends_only_the_affected_sessions() -> Result<()> {
     subscribe(&mut live, "v1/devices/me/rpc", QoS::AtLeastOnce).await?;
     let mut silent = client(&lab, 0, &pump, connect(Version::V5, "silent")?).await?;
     let preview = lab.revoqctl_ok(&["topic-map", "set", "thingsboard", "--dry-run"]).await?;
-    ensure!(preview.contains("1 kept session of absent clients would end"), "{preview}");
+    ensure!(preview.contains("1 persistent session of offline clients would end"), "{preview}");
     lab.revoqctl_ok(&["topic-map", "set", "thingsboard", "--wait"]).await?;
     live.send([0xC0, 0]).await?;
     live.disconnected(ReasonCode::AdministrativeAction).await?;

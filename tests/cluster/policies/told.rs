@@ -23,9 +23,9 @@ const WRONG: &[(&[&str], &[&str])] = &[
     (&["session", "refused", "--limit", "501"], &["--limit", "'501'", "from 1 to 500"]),
     (&["topic-map", "set", "nothing"], &["topic map", "nothing", "second filter", "thingsboard"]),
     (&["topic-map", "set", "v1/+/me/#", "devices/#"], &["map", "`v1/+/me/#`", "no other wildcard"]),
-    (&["topic-map", "set", "v1/me", "devices/#"], &["map", "`v1/me`", "ends in /#"]),
+    (&["topic-map", "set", "v1/me", "devices/#"], &["map", "`v1/me`", "end in /#"]),
     (&["topic-map", "set", "v1/#", "devices/${nothing}/#"], &["${nothing}", "${device}"]),
-    (&["topic-map", "delete", "v1/#"], &["topic map", "`default/v1/#`", "list command"]),
+    (&["topic-map", "delete", "v1/#"], &["topic map", "`default/v1/#`", "`list` command"]),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

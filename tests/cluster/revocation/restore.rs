@@ -85,7 +85,7 @@ async fn replay_repeats_revocations_of_external_authorities() -> Result<()> {
     ensure!(refused.code != 0 && refused.err.contains("was changed"), "{refused:?}");
 
     let done = replay(&fleet, &context).await?;
-    ensure!(done.out.contains("devices are let in"), "the replay did not finish: {done:?}");
+    ensure!(done.out.contains("devices can connect"), "the replay did not finish: {done:?}");
     fleet.wait_ready().await?;
     until("a good device is accepted", WITHIN, || connect(&fleet, &good)).await?;
     for leaf in revoked.iter().chain([&unseen]) {
@@ -112,7 +112,7 @@ async fn a_released_audit_log_fails_closed_and_names_the_devices() -> Result<()>
     let done = run(&fleet, &format!("{context} audit replay audit.json --finish")).await?;
     ensure!(done.code == 4, "expected the cluster to stay closed: {done:?}");
     ensure!(done.out.contains("default/by-root") && done.out.contains("default/by-time"), "{done:?}");
-    ensure!(!done.out.contains("default/later") && !done.out.contains("devices are let in"), "{done:?}");
+    ensure!(!done.out.contains("default/later") && !done.out.contains("devices can connect"), "{done:?}");
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
     fleet.wait_ready().await?;
     until("a certificate that no denial may affect is accepted", WITHIN, || connect(&fleet, &later)).await?;
