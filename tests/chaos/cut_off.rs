@@ -56,7 +56,7 @@ impl Scene {
         let mut patient = self.fleet.connect(LOST, &self.bystander, "patient").await?;
         let unready = until("the broker becomes unready", LEASE + GRACE + SLACK, || async {
             let (is_ready, text) = self.fleet.readiness(LOST).await?;
-            Ok((!is_ready && text.contains("live on the grace")).then(Instant::now))
+            Ok((!is_ready && text.contains("grace period is running")).then(Instant::now))
         })
         .await?;
         patient.ping().await?;
@@ -80,7 +80,10 @@ impl Scene {
         fleet.broker_ready(LOST, BACK_WITHIN).await?;
         eprintln!("ready again {:?} after the cut was healed", healed.elapsed());
         let log = fleet.broker_process(LOST).log_since(log);
-        ensure!(log.contains("watch lost") && !log.contains("snapshot"), "no resumed watch:\n{log}");
+        ensure!(
+            log.contains("lost the watch stream") && !log.contains("snapshot"),
+            "no resumed watch:\n{log}"
+        );
         let view = fleet.metric(LOST, "revoq_broker_view_revision", "").await?;
         ensure!(view >= fenced.update.revision as f64, "the view is at {view}");
         let leader = fleet.leader().await?;

@@ -111,7 +111,7 @@ async fn a_wiped_replica_rejoins_from_a_snapshot_under_load() -> Result<()> {
         eprintln!("the replica became a voter {:?} after its start", started.elapsed());
         load.goes_on(100).await?;
         let log = fleet.replica_process(wiped).log_since(log);
-        ensure!(log.contains("the state is that of a snapshot now"), "no snapshot installed:\n{log}");
+        ensure!(log.contains("installed a snapshot"), "no snapshot installed:\n{log}");
     }
     let rate = load.stop().await?;
     let (revision, digest) = fleet.agreed(RECOVERS_WITHIN).await?;
@@ -149,8 +149,7 @@ async fn a_full_disk_stops_the_replica_and_not_the_cluster() -> Result<()> {
     let load = Load::start(&fleet, leader, 100).await?;
     load.goes_on(50).await?;
     let data = fleet.data(full).display().to_string();
-    let says =
-        [&*format!("the disk fails this replica at {data}/state"), "No space left on device", "free space"];
+    let says = [&*format!("disk error at {data}/state"), "No space left on device", "free space"];
     tokio::select! {
         ended = gave_up(&fleet, full, DISK, &says) => ended?,
         error = disk.keep_full() => return Err(error),

@@ -35,7 +35,7 @@ async fn without_a_quorum_changes_fail_and_brokers_follow_the_stale_policy() -> 
     fleet.replica_process(next).kill().await?;
 
     fleet.connect(0, &other, "within the lease").await?.ping().await?;
-    unready(&fleet, 0, "live on the grace", lease + SLACK).await?;
+    unready(&fleet, 0, "grace period is running", lease + SLACK).await?;
     eprintln!("unready {:?} after losing the quorum", lost.elapsed());
     session.ping().await?;
     let refused = fleet.try_connect(0, &other, "within the grace").await?.err();

@@ -213,6 +213,6 @@ fn a_file_that_names_the_node_is_refused() -> Result<()> {
         .args([Path::new("--data"), &folder.path().join("data"), Path::new("--broker-config"), &file])
         .output()?;
     let said = String::from_utf8_lossy(&program.stderr).into_owned();
-    ensure!(!program.status.success() && said.contains("name: revoq-local decides this itself"), "{said}");
+    ensure!(!program.status.success() && said.contains("name: revoq-local sets this itself"), "{said}");
     Ok(())
 }
