@@ -53,7 +53,7 @@ const scenarios = {
     await page.keyboard.press("Enter");
     await page.waitForURL("**/devices/**");
     const before = await text(page, ".why");
-    await tabTo(page, "Stop this device");
+    await tabTo(page, "Suspend this device");
     await page.keyboard.press("Enter");
     const effect = await text(page, "#effect");
     await page.keyboard.press("Enter");
@@ -65,7 +65,7 @@ const scenarios = {
     const stopped = await text(page, ".why");
     await new Promise((done) => execFile(client[0], client.slice(1), done));
     const refused = Date.now();
-    await page.getByRole("heading", { name: "Last refusals" }).waitFor();
+    await page.getByRole("heading", { name: "Recent refusals" }).waitFor();
     return { before, effect, fence, stopped, cause: await text(page, ".why"), refusedAfter: Date.now() - refused };
   },
 
@@ -74,8 +74,8 @@ const scenarios = {
     const page = await signedIn(browser);
     await page.goto(new URL(`/issue?device=${encodeURIComponent(device)}`, link).href);
     if (password) {
-      await page.getByText("One PKCS#12 file").click();
-      await page.getByLabel("Password of the file").fill(password);
+      await page.getByText("Download a PKCS#12 file").click();
+      await page.getByLabel("File password").fill(password);
     }
     await page.getByRole("button", { name: "Issue" }).click();
     const files = page.locator("#issued a[download]");
@@ -97,7 +97,7 @@ const scenarios = {
     await page.getByRole("link", { name: value, exact: true }).click();
     const effect = await text(page, "#effect");
     const clients = await page.locator("tbody tr td:first-child").allInnerTexts();
-    await page.getByRole("button", { name: "Set it" }).click();
+    await page.getByRole("button", { name: "Apply" }).click();
     await page.getByText("Effective everywhere").waitFor();
     return { effect, clients };
   },
@@ -106,7 +106,7 @@ const scenarios = {
   async values(browser, [device, value, ...client]) {
     const page = await signedIn(browser);
     await page.goto(new URL(`/devices/default/${device}`, link).href);
-    await page.getByRole("link", { name: "See what it sends" }).click();
+    await page.getByRole("link", { name: "Live data" }).click();
     await page.getByText("Waiting for the next message").waitFor();
     // The broker nodes are told in a moment.
     await new Promise((done) => setTimeout(done, 1_000));
@@ -126,7 +126,7 @@ const scenarios = {
     const stays = await open.count();
     await open.click();
     await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
-    await page.getByText("No program has a token").waitFor();
+    await page.getByText("No API tokens yet").waitFor();
     return { stays };
   },
 

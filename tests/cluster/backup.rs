@@ -155,7 +155,7 @@ async fn a_restored_cluster_rejects_revoked_devices() -> Result<()> {
     ensure!(early.code != 0, "administrators must be rejected until the audit log is replayed");
 
     let done = fleet.revoqctl_ok(&["--context", &context, "audit", "replay", path, "--finish"]).await?;
-    ensure!(done.contains("devices are let in"), "{done}");
+    ensure!(done.contains("devices can connect"), "{done}");
     fleet.wait_ready().await?;
     for device in [&kept, &new] {
         resume(&fleet, device).await?;

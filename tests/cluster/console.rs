@@ -71,10 +71,10 @@ fn text<'a>(seen: &'a Value, name: &str) -> Result<&'a str> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sign_in_link_works_once_and_api_tokens_can_be_removed() -> Result<()> {
     let lab = Lab::start(3, 1).await?;
-    lab.revoqctl_ok(&["access", "create", "ci", "--role", "auditor"]).await?;
+    lab.revoqctl_ok(&["api-token", "create", "ci", "--role", "auditor"]).await?;
     ensure!(browse(&lab, "remove", &["ci"]).await?["stays"] == 1, "Cancel removed the token");
     let seen = browse(&lab, "link", &[]).await?;
-    ensure!(text(&seen, "/first")? == "Now", "{seen:#}");
+    ensure!(text(&seen, "/first")? == "Overview", "{seen:#}");
     ensure!(text(&seen, "/second")?.starts_with("This link was opened before, or has expired"), "{seen:#}");
     lab.cluster.shutdown().await;
     Ok(())
@@ -93,7 +93,7 @@ async fn a_device_is_suspended_by_keyboard_and_its_next_attempt_is_shown() -> Re
         tokio::time::timeout(Duration::from_secs(5), client.wait()).await.context("the client exits")??;
     }
     ensure!(text(&seen, "/before")?.starts_with("Connected to "), "{seen:#}");
-    ensure!(text(&seen, "/effect")?.ends_with("2 sessions are cut."), "{seen:#}");
+    ensure!(text(&seen, "/effect")?.ends_with("2 sessions will be cut."), "{seen:#}");
     ensure!(text(&seen, "/fence/sentence")? == "Effective everywhere: 2 sessions cut.", "{seen:#}");
     ensure!(seen["fence"]["rows"].as_array().is_some_and(|rows| rows.len() == 2), "{seen:#}");
     ensure!(text(&seen, "/stopped")? == "Not connected: the device is suspended.", "{seen:#}");
@@ -168,7 +168,7 @@ async fn requiring_certificates_cuts_the_clients_that_the_preview_listed() -> Re
     })
     .await?;
     let seen = browse(&lab, "require", &["Required"]).await?;
-    ensure!(text(&seen, "/effect")? == "2 sessions are cut.", "{seen:#}");
+    ensure!(text(&seen, "/effect")? == "2 sessions will be cut.", "{seen:#}");
     let mut named: Vec<_> =
         seen["clients"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     named.sort_unstable();
@@ -188,7 +188,7 @@ async fn pages_pass_axe_and_escape_names() -> Result<()> {
     for name in ["<script>alert(1)<⁄script>", "=1+1", "\"><img src=x onerror=alert(1)>"] {
         lab.revoqctl_ok(&["device", "create", name, "--label", "site=north"]).await?;
     }
-    lab.revoqctl_ok(&["access", "create", "ci", "--role", "auditor"]).await?;
+    lab.revoqctl_ok(&["api-token", "create", "ci", "--role", "auditor"]).await?;
     issue(&lab, "pump-7").await?;
     let _client = subscribe(&lab, 0, "pump-7").await?;
     let paths = [

@@ -14,7 +14,7 @@ const KEPT_WITHIN: Duration = Duration::from_secs(2);
 async fn a_completed_fence_survives_a_leader_change() -> Result<()> {
     let fleet = Fleet::start(Plan { replicas: 3, brokers: 2, ..Plan::default() }).await?;
     // Release 0.1.0 cannot store fences. Creating an API token excludes nodes of that release.
-    fleet.revoqctl_ok(&["access", "create", "ci", "--role", "auditor"]).await?;
+    fleet.revoqctl_ok(&["api-token", "create", "ci", "--role", "auditor"]).await?;
     for (key, value) in [("lease", "1s"), ("stale_grace", "1s")] {
         fleet.set(key, value).await?;
     }

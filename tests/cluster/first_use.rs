@@ -99,7 +99,7 @@ async fn certificates_that_match_no_rule_are_rejected_with_a_cause() -> Result<(
     for (client_id, leaf, expected) in [
         ("taken", &taken, "exists, and the rule of authority default/pumps did not make it"),
         ("slash", &factory.leaf("a/b", 3)?, "device `a/b` is not valid: 1 to 128 characters"),
-        ("authority", &factory.leaf_with("x", authority)?, "it is the certificate of an authority"),
+        ("authority", &factory.leaf_with("x", authority)?, "it is a CA certificate"),
         ("broken", &line.leaf("x", 4)?, "certificate not registered"),
         ("stranger", &ExternalAuthority::root("Pump factory")?.leaf("x", 5)?, "certificate not registered"),
     ] {
@@ -133,7 +133,7 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
     let waits = async |client_id| {
         let cause = cause(&lab, &leaf, client_id).await?;
         let rest =
-            cause.strip_prefix("waits for approval; `revoqctl ").and_then(|rest| rest.split('`').next());
+            cause.strip_prefix("awaiting approval; `revoqctl ").and_then(|rest| rest.split('`').next());
         Ok(rest.map(str::to_owned))
     };
     let command = until("the broker node applies the new rule", WITHIN, async || waits("once").await).await?;
@@ -146,7 +146,7 @@ async fn a_device_awaiting_approval_is_accepted_once_approved() -> Result<()> {
     let others = [factory.leaf("Pumpe 8", 2)?, factory.leaf("Pumpe 9", 3)?];
     for leaf in &others {
         let cause = cause(&lab, leaf, "next").await?;
-        ensure!(cause.starts_with("waits for approval"), "{cause}");
+        ensure!(cause.starts_with("awaiting approval"), "{cause}");
     }
     let all = ["certificate", "reactivate", "--authority", "pumps", "--issued-before", "now"];
     lab.revoqctl_ok(&all).await?;

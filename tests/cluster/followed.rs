@@ -176,7 +176,7 @@ async fn an_administrators_message_reaches_clients_on_every_node() -> Result<()>
     late.subscribe("pump/valve").await?;
     ensure!(late.next_message().await?.payload == "sesame", "the message was not retained");
     let unheard = lab.revoqctl_ok(&["message", "publish", "nobody/listens", "x"]).await?;
-    ensure!(unheard.contains("nobody subscribes"), "{unheard}");
+    ensure!(unheard.contains("has no subscribers"), "{unheard}");
     let refused = lab.revoqctl(&["message", "publish", "$SYS/broker/version", "9"]).await?;
     ensure!(refused.code == 2, "{refused:?}");
 
@@ -198,7 +198,7 @@ async fn api_clients_follow_and_publish_over_rest_while_replicas_restart() -> Re
     lab.set("message_access", "allow").await?;
     let pump = lab.issue("pump").await?;
     let token =
-        lab.revoqctl_ok(&["access", "create", "chart", "--role", "operator", "--output", "json"]).await?;
+        lab.revoqctl_ok(&["api-token", "create", "chart", "--role", "operator", "--output", "json"]).await?;
     let token: Value = serde_json::from_str(&token)?;
     let token = format!("authorization: Bearer {}", token["token"].as_str().context("there is a token")?);
     let url = format!("http://{}/api/v1/messages", lab.rest(1)?);
@@ -240,13 +240,13 @@ async fn a_stream_ends_with_its_api_token_even_if_the_name_is_reused() -> Result
     let lab = Lab::start(1, 1).await?;
     lab.set("message_access", "allow").await?;
     lab.issue("pump").await?;
-    let create = ["access", "create", "chart", "--role", "operator", "--output", "json"];
+    let create = ["api-token", "create", "chart", "--role", "operator", "--output", "json"];
     let token: Value = serde_json::from_str(&lab.revoqctl_ok(&create).await?)?;
     let header = format!("authorization: Bearer {}", token["token"].as_str().context("there is a token")?);
     let url = format!("http://{}/api/v1/messages?device=pump", lab.rest(0)?);
     let mut events = Talker::start(Command::new("curl").args(["-sSN", "-H", &header, &url]))?;
     events.hear("event: nodes", PATIENCE).await?;
-    lab.revoqctl_ok(&["access", "remove", "chart"]).await?;
+    lab.revoqctl_ok(&["api-token", "remove", "chart"]).await?;
     lab.revoqctl_ok(&create).await?;
     events.hear("was removed", PATIENCE).await?;
     lab.cluster.shutdown().await;

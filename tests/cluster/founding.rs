@@ -150,7 +150,7 @@ async fn a_cluster_shrinks_to_one_replica_and_grows_again() -> Result<()> {
     // A replica is ready when it votes. The node list does not show whether a joining replica votes yet, so
     // check the log.
     let log = fleet.replica_process(0).log_since(before);
-    let votes: Vec<&str> = log.lines().filter(|line| line.contains("they vote")).collect();
+    let votes: Vec<&str> = log.lines().filter(|line| line.contains("promoted learners to voters")).collect();
     let is_of_both = |line: &&str| line.matches(":9440").count() == 2;
     ensure!(!votes.is_empty() && votes.iter().all(is_of_both), "expected one promotion of both: {votes:?}");
     fleet.agreed(SETTLES_WITHIN).await?;
@@ -171,7 +171,10 @@ async fn one_surviving_replica_can_continue_alone() -> Result<()> {
     let folder = fleet.data(2).display().to_string();
     let restore = ["--context", &folder, "cluster", "restore", "--others-are-lost"];
     let refused = fleet.revoqctl(&restore).await?;
-    ensure!(refused.code != 0 && refused.err.contains("a majority of the replicas answers"), "{refused:?}");
+    ensure!(
+        refused.code != 0 && refused.err.contains("a majority of the replicas is reachable"),
+        "{refused:?}"
+    );
 
     for n in [0, 1] {
         fleet.replica_process(n).kill().await?;

@@ -18,10 +18,10 @@ async fn the_first_certificate_creates_the_authority() -> Result<()> {
         lab.revoqctl_ok(&["tenant", "create", tenant]).await?;
     }
     let first = lab.revoqctl(&["certificate", "issue", "pump", "--tenant", "acme", "--ttl", "7300d"]).await?;
-    ensure!(first.code == 0 && first.err.contains("had no authority: devices is made"), "{first:?}");
-    ensure!(!first.err.contains("ends with its authority"), "{first:?}");
+    ensure!(first.code == 0 && first.err.contains("had no authority, so devices was created"), "{first:?}");
+    ensure!(!first.err.contains("cannot outlive its authority"), "{first:?}");
     let second = lab.revoqctl(&["certificate", "issue", "valve", "--tenant", "acme"]).await?;
-    ensure!(second.code == 0 && !second.err.contains("devices is made"), "{second:?}");
+    ensure!(second.code == 0 && !second.err.contains("devices was created"), "{second:?}");
 
     let issue = async |device| lab.revoqctl(&["certificate", "issue", device, "--tenant", "race"]).await;
     let (a, b, c, d) = tokio::join!(issue("a"), issue("b"), issue("c"), issue("d"));
@@ -45,10 +45,10 @@ async fn a_certificate_does_not_outlive_its_authority() -> Result<()> {
     lab.revoqctl_ok(&["authority", "create", "short", "--ttl", "30d"]).await?;
     let issue = ["certificate", "issue", "pump", "--authority", "short", "--ttl"];
     let issued = lab.revoqctl(&[&issue[..], &["30d"]].concat()).await?;
-    ensure!(issued.code == 0 && issued.err.contains("ends with its authority"), "{issued:?}");
+    ensure!(issued.code == 0 && issued.err.contains("cannot outlive its authority"), "{issued:?}");
     let refused = lab.revoqctl(&[&issue[..], &["60d"]].concat()).await?;
     ensure!(refused.code == 2 && refused.err.contains("--ttl `60d` is not valid"), "{refused:?}");
-    ensure!(refused.err.contains("ask for at most 29d"), "{refused:?}");
+    ensure!(refused.err.contains("use at most 29d"), "{refused:?}");
     lab.cluster.shutdown().await;
     Ok(())
 }

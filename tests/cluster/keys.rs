@@ -67,7 +67,8 @@ async fn registration_and_handshake_agree() -> Result<()> {
             lab.revoqctl(&["certificate", "register", &format!("device-{number}"), "x.pem"]).await?;
         ensure!((registered.code == 0) == is_taken, "{name}: {registered:?}");
         if !is_taken {
-            let says = registered.err.contains(name) && registered.err.contains("brokers take RSA of 2048");
+            let says =
+                registered.err.contains(name) && registered.err.contains("supported keys are RSA of 2048");
             ensure!(registered.code == 2 && says, "{name}: {registered:?}");
         }
         let answers = [connect(&lab, "-tls1_2").await?, connect(&lab, "-tls1_3").await?];

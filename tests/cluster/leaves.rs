@@ -49,7 +49,7 @@ async fn explain_and_the_handshake_always_agree() -> Result<()> {
                 ensure!(is_let_in(&lab, leaf).await? == *is_good, "{name} with a chain of {sent}");
             }
             let explained = lab.revoqctl_ok(&["certificate", "explain", "--device", name]).await?;
-            ensure!(explained.contains("would be let in") == *is_good, "{explained}");
+            ensure!(explained.contains("would be accepted") == *is_good, "{explained}");
         }
         // A new authority invalidates the broker nodes' cache of leaf certificates.
         lab.create_authority(authority).await?;

@@ -102,7 +102,7 @@ async fn backup_and_restore_work_with_the_defaults() -> Result<()> {
     expect_refusal(directory, &restore, "already holds a cluster").await?;
 
     std::fs::rename(&data, &lost)?;
-    expect_refusal(directory, &restore, "copy the file `secret`").await?;
+    expect_refusal(directory, &restore, "copy the original cluster's `secret` file").await?;
     for file in ["secret", "administrator.toml"] {
         std::fs::copy(lost.join(file), data.join(file))?;
     }

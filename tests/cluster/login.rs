@@ -242,7 +242,7 @@ async fn allowing_anonymous_clients_causes_a_warning() -> Result<()> {
     ensure!(!status().await?.contains("warning"), "unexpected warning");
     let opened = fleet.revoqctl(&["setting", "set", "client_certificate", "optional"]).await?;
     ensure!(opened.err.contains("revoqctl setting set anonymous refuse"), "{opened:?}");
-    ensure!(status().await?.contains("whoever shows no credential is let in"), "{}", status().await?);
+    ensure!(status().await?.contains("clients without credentials are accepted"), "{}", status().await?);
     let closed = fleet.revoqctl(&["setting", "set", "anonymous", "refuse"]).await?;
     ensure!(closed.code == 0 && !closed.err.contains("Warning"), "{closed:?}");
     ensure!(!status().await?.contains("warning"), "the warning remains");

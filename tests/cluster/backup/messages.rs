@@ -171,7 +171,7 @@ async fn a_large_backup_streams_in_bounded_memory() -> Result<()> {
     std::io::copy(&mut start, &mut std::fs::File::create(&truncated)?)?;
     fleet.start_replica_with(0, &[("REVOQ_CONTROL_RESTORE", &truncated.display().to_string())]).await?;
     ensure!(!fleet.replica_process(0).ended(RESTORES_WITHIN).await?.success(), "truncation was ignored");
-    ensure!(fleet.replica_process(0).log().contains("the end of the backup is missing"));
+    ensure!(fleet.replica_process(0).log().contains("the backup is truncated"));
 
     let context = in_bounded_memory(&fleet, restore(&fleet, &backup)).await?;
     succeed(&fleet, &format!("{context} audit replay --finish")).await?;
