@@ -116,11 +116,8 @@ fn each_refusal_has_its_cause() {
     for (newcomer, expected) in [
         (leaf(&root, |params| params.not_after = date_time_ymd(2020, 1, 1)), "it expired at 2020"),
         (leaf(&root, |params| params.not_before = date_time_ymd(2030, 1, 1)), "it is not valid before 2030"),
-        (leaf(&root, ca), "it is the certificate of an authority"),
-        (
-            Newcomer { leaf: root.der.clone(), intermediates: Vec::new() },
-            "it is the certificate of an authority",
-        ),
+        (leaf(&root, ca), "it is a CA certificate"),
+        (Newcomer { leaf: root.der.clone(), intermediates: Vec::new() }, "it is a CA certificate"),
         (leaf(&root, server), "its extended key usage excludes client authentication"),
         (Newcomer { leaf: vec![1, 2, 3], intermediates: Vec::new() }, "not an X.509 certificate"),
     ] {
@@ -131,7 +128,7 @@ fn each_refusal_has_its_cause() {
     let suspended = external([AuthorityView { state: State::Suspended, ..good.clone() }]);
     assert_eq!(taker(&suspended, &good_leaf), "authority suspended; authority default/root");
     let expired = external([AuthorityView { not_after: START.minus(1), ..good }]);
-    assert!(taker(&expired, &good_leaf).starts_with("authority expired; authority default/root ended at"));
+    assert!(taker(&expired, &good_leaf).starts_with("authority expired; authority default/root expired at"));
 }
 
 #[test]
@@ -202,14 +199,14 @@ fn templates_expand_certificate_fields() {
         ("${cn}", "${dn.OU}", "label value `\u{412}\u{43e}\u{434}\u{430}` is not valid: at most 63"),
     ] {
         let error = describe(device, site).expect_err(expected);
-        assert!(error.starts_with("no device can be made of it; ") && error.contains(expected), "{error}");
+        assert!(error.starts_with("cannot create a device; ") && error.contains(expected), "{error}");
     }
 }
 
 #[test]
 fn invalid_templates_are_rejected() {
     for (text, expected) in [
-        ("${cn", "`}` ends what `${` begins"),
+        ("${cn", "`${` has no closing `}`"),
         ("${}", "one of ${cn}"),
         ("${device}", "field `${device}` is not valid: one of ${cn}"),
         ("${dn.}", "one of ${cn}"),
@@ -223,8 +220,8 @@ fn invalid_templates_are_rejected() {
         assert_eq!(template(text).to_string(), text);
     }
     for (device, label, expected) in [
-        ("pump", "", "with at least one field"),
-        ("site/${cn}", "", "which stands between a tenant and its device"),
+        ("pump", "", "use at least one field"),
+        ("site/${cn}", "", "which separates tenant and device"),
         ("${cn}", "a b", "label value `a b` is not valid"),
     ] {
         let labels = [(name("site"), template(label))].into();

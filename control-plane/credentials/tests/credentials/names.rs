@@ -45,7 +45,7 @@ fn an_error_names_field_value_and_rule() {
     let error = error::<TenantName>("No");
     assert_eq!(
         error.to_string(),
-        "tenant `No` is not valid: 1 to 64 of a-z 0-9 . _ -, starting with a letter or digit"
+        "tenant `No` is not valid: 1 to 64 characters from a-z 0-9 . _ -, starting with a letter or digit"
     );
 }
 
@@ -83,7 +83,7 @@ fn device_name_length_is_counted_in_characters() {
         let longest: DeviceName = character.repeat(DeviceName::LENGTH_MAX).parse().expect("the longest");
         assert_eq!(longest.as_str(), in_normal_form.repeat(128));
         let error = error::<DeviceName>(&character.repeat(129));
-        assert!(error.to_string().ends_with("; this is longer"), "{error}");
+        assert!(error.to_string().ends_with("; the name is too long"), "{error}");
     }
 }
 
@@ -101,14 +101,14 @@ fn invisible_characters_are_rejected_and_escaped_in_the_error() {
         ("a\u{e0041}", "a\\u{e0041}"),
     ] {
         let expected = format!(
-            "device `{shown}` is not valid: 1 to 128 characters, none of them `/` or invisible; this has an invisible one"
+            "device `{shown}` is not valid: 1 to 128 characters, none of them `/` or invisible; the name contains an invisible character"
         );
         assert_eq!(error::<DeviceName>(given).to_string(), expected);
     }
     for needed in ["نامه\u{200c}ای", "ක්\u{200d}ෂ", "👩\u{200d}🔧", "\u{600}123"] {
         assert_eq!(needed.parse::<DeviceName>().expect("valid").as_str(), needed);
     }
-    assert!(error::<DeviceName>(" \n").to_string().ends_with("; this is blank"));
+    assert!(error::<DeviceName>(" \n").to_string().ends_with("; the name is blank"));
 }
 
 proptest! {
