@@ -363,7 +363,7 @@ mod tests {
         };
         for (config, content, expected) in [
             (&broken, certificate.clone(), "tls_key"),
-            (&broken, certificate.replace("END", "FIN"), "is cut short"),
+            (&broken, certificate.replace("END", "FIN"), "is truncated"),
             (
                 &broken,
                 format!("{certificate}{}", rcgen::KeyPair::generate().expect("a key").serialize_pem()),

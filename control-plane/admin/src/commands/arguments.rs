@@ -249,7 +249,7 @@ mod tests {
             ("--issuer CN=a", "--serial"),
             ("--issuer CN=a --serial x", "decimal"),
             ("--label site", "KEY=VALUE"),
-            ("--device a/b", "between a tenant and its device"),
+            ("--device a/b", "separates tenant and device"),
             ("--issued-before yesterday", "RFC 3339"),
             ("--id 00", "32 hexadecimal digits"),
             ("nothing-such", "64"),

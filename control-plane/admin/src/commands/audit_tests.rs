@@ -59,7 +59,7 @@ fn intact_exports_verify() {
     assert_eq!(verify(&[one.clone(), two.clone()]), Ok(10));
     assert_eq!(verify(std::slice::from_ref(&two)), Ok(4), "a contiguous part verifies on its own");
     let error = verify(&[two, one]).expect_err("the wrong order");
-    assert!(error.contains("entry 1 stands where entry 11 should"), "{error}");
+    assert!(error.contains("found entry 1 instead of entry 11"), "{error}");
 }
 
 #[test]
@@ -99,8 +99,8 @@ fn every_kind_of_tampering_is_detected() {
         let error = tampered(&|entries| change(&mut entries[2]));
         assert!(error.contains("entry 3") || error.contains("entry 7"), "{error}");
     }
-    assert!(tampered(&|entries| drop(entries.remove(2))).contains("entry 4 stands where entry 3 should"));
-    assert!(tampered(&|entries| entries.swap(1, 2)).contains("entry 3 stands where entry 2 should"));
+    assert!(tampered(&|entries| drop(entries.remove(2))).contains("found entry 4 instead of entry 3"));
+    assert!(tampered(&|entries| entries.swap(1, 2)).contains("found entry 3 instead of entry 2"));
     let moved_text = |entries: &mut Vec<ExportedEntry>| {
         let last = entries[1].subject.pop().expect("not empty");
         entries[1].before.insert(0, last);

@@ -117,7 +117,7 @@ async fn issued_certificates_are_printed_without_out() {
     let labels: Vec<String> =
         pem::decode("out", &done.out).expect("PEM").into_iter().map(|b| b.label).collect();
     assert_eq!(labels, ["PRIVATE KEY", "CERTIFICATE", "CERTIFICATE"]);
-    assert!(done.notes.contains("shown this once"), "{done:?}");
+    assert!(done.notes.contains("shown only once"), "{done:?}");
     let json: Value = serde_json::from_str(&lab.ok("-o json certificate issue pump").await).expect("JSON");
     assert!(json["key_pem"].is_string() && json["revision"] == 9, "{json:#}");
 }
@@ -131,7 +131,7 @@ async fn issue_reports_a_created_authority_and_a_shortened_lifetime() {
     };
     let lab = Lab::start([Script { issued: Ok(response), ..Script::default() }]).await;
     let done = lab.ctl("certificate issue pump --ttl 3650d --out {}/pump").await;
-    for expected in ["had no authority: devices is made", "ends with its authority"] {
+    for expected in ["had no authority, so devices was created", "cannot outlive its authority"] {
         assert!(done.code == 0 && done.notes.contains(expected), "{done:?}");
     }
     let json: Value = serde_json::from_str(&lab.ok("-o json certificate issue pump").await).expect("JSON");
@@ -152,13 +152,13 @@ async fn authority_trust_explains_its_effects_and_validates_arguments() {
     std::fs::write(lab.path("one.pem"), &one).expect("written");
     std::fs::write(lab.path("two.pem"), one.repeat(2)).expect("written");
     let out = lab.ok("authority trust partner --certificate {}/one.pem").await;
-    for expected in ["signed 2 registered certificates", "falls with it", "certificate register"] {
+    for expected in ["signed 2 registered certificates", "every certificate that it signed", "certificate register"] {
         assert!(out.contains(expected), "{expected}: {out}");
     }
     let out = lab.ok("authority trust partner --certificate {}/one.pem --registration on-first-use").await;
     assert!(out.contains("registered when they first connect"), "{out}");
     for (arguments, expected) in [
-        ("--label site=${dn.L}", "need the registration on-first-use or on-approval"),
+        ("--label site=${dn.L}", "require registration on-first-use or on-approval"),
         ("--registration on-approval --device-name ${device}", "one of ${cn}"),
         ("--registration never", "on-first-use"),
     ] {
@@ -166,7 +166,7 @@ async fn authority_trust_explains_its_effects_and_validates_arguments() {
         assert!(done.code == 2 && done.notes.contains(expected), "{done:?}");
     }
     let done = lab.ctl("authority trust partner --certificate {}/two.pem").await;
-    assert!(done.code == 2 && done.notes.contains("it holds 2 certificates"), "{done:?}");
+    assert!(done.code == 2 && done.notes.contains("the file contains 2 certificates"), "{done:?}");
 }
 
 /// The request carries the issuer's certificate and both readings of an ambiguous serial number. The output

@@ -10,15 +10,15 @@ const SUSPEND: &str = "certificate suspend --device pump";
 async fn each_status_code_has_an_exit_code_and_a_remedy() {
     let table = [
         (Code::InvalidArgument, 2, "revoqctl: the text", ""),
-        (Code::NotFound, 3, "not found: the text", "list command"),
+        (Code::NotFound, 3, "not found: the text", "`list` command"),
         (Code::AlreadyExists, 4, "refused: the text", ""),
         (Code::FailedPrecondition, 4, "refused: the text", ""),
         (Code::ResourceExhausted, 4, "limit reached: the text", ""),
         (Code::PermissionDenied, 5, "permission denied: the text", "context list"),
         (Code::Unauthenticated, 5, "not authenticated: the text", "administrator issue"),
         (Code::Unavailable, 6, "the text", "nothing was changed"),
-        (Code::Unknown, 8, "connection lost: the text", "before you repeat it"),
-        (Code::DeadlineExceeded, 8, "no answer in time: the text", "before you repeat it"),
+        (Code::Unknown, 8, "connection lost: the text", "before you retry"),
+        (Code::DeadlineExceeded, 8, "timed out: the text", "before you retry"),
         (Code::Internal, 1, "the control plane failed (Internal): the text", ""),
     ];
     for (code, expected, text, remedy) in table {
@@ -105,7 +105,7 @@ async fn usage_errors_are_reported_before_any_request() {
     let lab = Lab::start([Script::default()]).await;
     for (line, expected) in [
         ("certificate suspend", "nothing is selected"),
-        ("certificate suspend --device a --tenant-all", "more than one thing"),
+        ("certificate suspend --device a --tenant-all", "more than one selector"),
         ("certificate revoke --device a --reason because", "keyCompromise"),
         ("certificate suspend --device a --dry-run --wait", "cannot be used with"),
         ("certificate show", "name a certificate"),
@@ -144,7 +144,7 @@ async fn revoking_by_serial_number_prompts_for_confirmation() {
     for (answer, asked, code) in [("no\n", 1, 4), ("yes\n", 3, 0)] {
         let line = "certificate revoke --issuer CN=Factory --serial 0x01";
         let (found, text) = lab.on_a_terminal(line, answer).await;
-        assert!(text.contains("Type yes to go on"), "{text}");
+        assert!(text.contains("Type yes to continue"), "{text}");
         assert_eq!(found, Some(code), "{text}");
         let seen = lab.servers[0].seen();
         assert_eq!(seen.len(), asked, "{seen:?}");
@@ -171,7 +171,7 @@ async fn missing_resources_are_reported() {
 async fn explain_succeeds_for_a_rejected_certificate() {
     let lab = Lab::start([Script::default()]).await;
     let out = lab.ok("certificate explain 00112233445566778899aabbccddeeff").await;
-    assert!(out.contains("REFUSED  certificate 00  revoked") && out.contains("would be refused"), "{out}");
+    assert!(out.contains("REFUSED  certificate 00  revoked") && out.contains("would be rejected"), "{out}");
 }
 
 #[tokio::test]
@@ -180,6 +180,6 @@ async fn audit_log_with_gaps_fails_verification() {
     for audit in [vec![entry(1)], vec![entry(5)]] {
         let lab = Lab::start([Script { audit, ..Script::default() }]).await;
         let done = lab.ctl("audit verify").await;
-        assert!(done.code == 9 && done.notes.contains("does not verify"), "{done:?}");
+        assert!(done.code == 9 && done.notes.contains("failed verification"), "{done:?}");
     }
 }

@@ -29,7 +29,7 @@ async fn import_leaves_existing_passwords_unchanged() {
     let list = format!("username,password,device\r\na,SECRET,pump\r\nb,{PENCIL},\r\nc, SECRET,\r\n");
     let dry = lab.import(&list, "--dry-run").await;
     assert_eq!((dry.code, dry.out.as_str()), (0, "dry run: 3 passwords would be set\n"), "{dry:?}");
-    assert!(dry.notes.contains("Line 1 names the columns"), "{dry:?}");
+    assert!(dry.notes.contains("Line 1 is the header"), "{dry:?}");
     assert!(dry.notes.contains("line 4 begins or ends with a space"), "{dry:?}");
     assert_eq!(lab.devices(), []);
 
@@ -65,7 +65,7 @@ async fn replace_overwrites_existing_passwords() {
     assert!(wrong.notes.contains("line 1: the username belongs to device a"), "{wrong:?}");
     assert_eq!(lab.servers[0].passwords(), before, "nothing is changed");
     let done = lab.import("a:2\nc:2\n", "--replace").await;
-    assert_eq!(done.out, "2 passwords set (1 in the place of another); revision 3\n", "{done:?}");
+    assert_eq!(done.out, "2 passwords set (1 replaced); revision 3\n", "{done:?}");
     let after = lab.servers[0].passwords();
     assert!(after["a"] != before["a"] && after["b"] == before["b"]);
 }
@@ -77,7 +77,7 @@ async fn one_invalid_line_aborts_the_whole_import() {
     for (list, expected) in [
         (
             "a:SECRET\nSECRET\na:SECRET\n",
-            "line 2: there is no `:` between username and password\nline 3: has the",
+            "line 2: there is no `:` between username and password\nline 3: repeats the",
         ),
         (&many, "line 101: its device would have more than 100 passwords"),
     ] {
@@ -99,14 +99,14 @@ async fn failed_import_can_be_retried() {
     let set = lab.devices().len();
     assert!((40..199).contains(&set), "{set} were set");
     assert_eq!((failed.code, failed.out.as_str()), (1, ""), "{failed:?}");
-    let expected = format!("{set} of 200 passwords are set, and that of u40 is not: refused: it is a token");
+    let expected = format!("{set} of 200 passwords were set; the import failed at u40: refused: it is a token");
     assert!(
         failed.notes.contains(&expected) && failed.notes.contains("the same command again"),
         "{failed:?}"
     );
 
     let done = lab.import(&list.replace("u40:", "v40:"), "").await;
-    let expected = format!("{} passwords set, {set} usernames left as before; revision 200\n", 200 - set);
+    let expected = format!("{} passwords set, {set} usernames unchanged; revision 200\n", 200 - set);
     assert_eq!(done.out, expected, "{done:?}");
     let verifiers = lab.servers[0].passwords().into_values().map(|set| set.verifier);
     assert!(verifiers.flatten().all(|verifier: v1::Verifier| verifier.mosquitto.is_some()));

@@ -199,7 +199,7 @@ async fn session_show_explains_queued_messages() {
     cluster.disconnect(valve, session).await;
 
     let shown = cluster.lab.ok("session show c").await;
-    has(&shown, &["away since:", "site/+/# (QoS 1)", "2 messages, ", "the client is away", "valve"]);
+    has(&shown, &["offline since:", "site/+/# (QoS 1)", "2 messages, ", "the client is offline", "valve"]);
     let json = cluster.json("session show c").await;
     assert_eq!(json!([json["total"], json["items"], json["missing"]]), json!([0, [], []]));
     let of = |n: usize, key: &str| json["kept"][n][key].clone();
@@ -232,15 +232,15 @@ async fn purge_removes_one_session_and_requires_it_to_be_offline() {
     );
     cluster.connect(valve).await;
     has(&cluster.lab.ok("session show c").await, &["connected to:", "node 42"]);
-    cluster.refused("session purge c", 2, "--device, one of \"pump\", \"valve\"").await;
+    cluster.refused("session purge c", 2, "--device with one of \"pump\", \"valve\"").await;
     cluster.refused("session purge c --device valve", 4, "connected to node 42").await;
-    cluster.refused("session purge c --device valve --dry-run", 4, "with --disconnect").await;
+    cluster.refused("session purge c --device valve --dry-run", 4, "add --disconnect").await;
     cluster.refused("session purge c --tenant acme", 3, "--tenant").await;
     has(&cluster.lab.ok("session purge c --device pump").await, &["has ended", "1 message, "]);
     cluster.refused("session purge c", 4, "connected to node 42").await;
     let json = cluster.json("session purge c --disconnect").await;
     assert_eq!((&json["dry_run"], &json["session"]["node"]), (&false.into(), &42.into()));
-    cluster.refused("session purge c", 3, "kept session of client").await;
+    cluster.refused("session purge c", 3, "persistent session of client").await;
     let audit = cluster.lab.ok("audit list --tenant default").await;
     assert_eq!(audit.matches("session.purge").count(), 2, "{audit}");
     has(&audit, &["sessions of device default/pump", "sessions of device default/valve"]);
@@ -297,7 +297,7 @@ async fn any_replica_serves_queries_and_changes() {
     cluster.disconnect(pump, session).await;
     cluster.publish(&[message("a", true, b"1")]).await;
     let endpoint = format!("--endpoint {}", other.address());
-    has(&cluster.lab.ok(&format!("{endpoint} session show c")).await, &["away since:"]);
+    has(&cluster.lab.ok(&format!("{endpoint} session show c")).await, &["offline since:"]);
     has(&cluster.lab.ok(&format!("{endpoint} session purge c")).await, &["has ended"]);
     cluster.refused("session purge c", 3, "does not exist").await;
     has(&cluster.lab.ok(&format!("{endpoint} retained delete a")).await, &["1 retained message"]);

@@ -132,7 +132,7 @@ async fn policy_files_accept_common_encodings_and_line_endings() {
     for (name, content) in forms {
         std::fs::write(lab.path(name), content).expect("written");
         let out = lab.ok(&format!("policy apply {name} {{}}/{name} --label site=north")).await;
-        assert_eq!(out, format!("policy {name} is applied, for label site=north; revision 18\n"));
+        assert_eq!(out, format!("policy {name} is applied and attached to label site=north; revision 18\n"));
         let expected = (TEXT.to_owned(), vec!["label site=north".to_owned()]);
         assert_eq!(lab.servers[0].policies.of(name), Some(expected), "{name}");
     }
@@ -142,9 +142,9 @@ async fn policy_files_accept_common_encodings_and_line_endings() {
 async fn invalid_policy_file_is_reported_with_its_line() {
     let lab = Lab::start([Script::default()]).await;
     for (content, code, expected) in [
-        (&b"allow connect\r\nallow publish"[..], 2, "file: line 2, at its end: give a topic filter"),
+        (&b"allow connect\r\nallow publish"[..], 2, "file: line 2, at end of line: give a topic filter"),
         (b"alow connect", 2, "file: line 1, at `alow`: begin with allow or deny"),
-        (b"", 2, "file: line 1, at its end: give at least one statement"),
+        (b"", 2, "file: line 1, at end of line: give at least one statement"),
         (b"allow publish ${devise}/#", 2, "line 1, at `${devise}`: not a valid variable: one of ${device}"),
         (b"allow connect\nallow publish s\xfcd/#", 1, "line 2 is neither UTF-8 nor UTF-16"),
     ] {
@@ -164,7 +164,7 @@ async fn output_of_policy_show_can_be_applied() {
     lab.ok("policy apply own {}/file --device pump").await;
     lab.ok("policy attach own --all").await;
     let shown = lab.ok("policy show own").await;
-    assert_eq!(shown, format!("# Policy own, for device pump, all clients\n{TEXT}"));
+    assert_eq!(shown, format!("# Policy own, attached to device pump, all clients\n{TEXT}"));
     std::fs::write(lab.path("shown"), shown).expect("written");
     lab.ok("policy apply again {}/shown").await;
     assert_eq!(lab.servers[0].policies.of("again"), Some((TEXT.to_owned(), Vec::new())));
@@ -175,7 +175,7 @@ async fn output_of_policy_show_can_be_applied() {
 
     assert_eq!(
         lab.ok("policy detach own --all").await,
-        "policy own is not for all clients any more; revision 18\n"
+        "policy own is detached from all clients; revision 18\n"
     );
     assert_eq!(lab.servers[0].policies.of("own").expect("present").1, ["device pump"]);
     lab.ok("policy delete own").await;
@@ -190,10 +190,10 @@ async fn first_attachment_prompts_for_confirmation() {
     let policies = &lab.servers[0].policies;
     let attach = async |answer| lab.on_a_terminal("policy attach own --device pump", answer).await;
     let (code, text) = attach("no\n").await;
-    assert!(code == Some(4) && text.contains("may do nothing from then on"), "{text}");
+    assert!(code == Some(4) && text.contains("will be denied everything"), "{text}");
     assert_eq!(policies.of("own").expect("present").1, Vec::<String>::new());
     let (code, text) = attach("yes\n").await;
-    assert!(code == Some(0) && text.contains("is for device pump now"), "{text}");
+    assert!(code == Some(0) && text.contains("is attached to device pump"), "{text}");
     let (code, text) = lab.on_a_terminal("policy apply own-topics --label site", "").await;
     assert!(code == Some(0) && !text.contains("Type yes"), "a policy is already attached: {text}");
 }
@@ -203,7 +203,7 @@ async fn own_topics_also_allows_services_and_is_idempotent() {
     let lab = Lab::start([Script::default()]).await;
     let policies = &lab.servers[0].policies;
     let fence = lab.ctl("policy apply own-topics --device pump").await;
-    assert!(fence.code == 0 && fence.out.contains("is for device pump now"), "{fence:?}");
+    assert!(fence.code == 0 && fence.out.contains("is attached to device pump"), "{fence:?}");
     let (services, clients) = policies.of("services").expect("the policy exists");
     assert!(services.contains("allow publish,subscribe #\n") && clients == ["label service"], "{services}");
 
@@ -212,7 +212,7 @@ async fn own_topics_also_allows_services_and_is_idempotent() {
     lab.ok("policy apply services {}/file").await;
     let again = lab.ctl("policy apply own-topics").await;
     assert!(
-        again.out.contains("--label service=yes") && again.notes.contains("keeps its statements"),
+        again.out.contains("--label service=yes") && again.notes.contains("is left unchanged"),
         "{again:?}"
     );
     assert_eq!(
@@ -236,7 +236,7 @@ async fn policy_test_and_explain_report_client_permissions() {
     assert!(lab.ok("policy test pump connect").await.contains("Connect"));
     let done = lab.ctl("policy explain pump").await;
     assert!(
-        done.code == 0 && done.notes.contains("it may do nothing, because there are policies for others"),
+        done.code == 0 && done.notes.contains("policies are attached only to other clients, so everything is denied"),
         "{done:?}"
     );
 }
@@ -247,14 +247,14 @@ async fn invalid_arguments_are_rejected() {
     for (line, expected) in [
         (
             "policy apply pumps",
-            "name a ready-made policy: own-topics or services. For one of your own, give the file",
+            "name a built-in policy: own-topics or services. For your own policy, give its file",
         ),
         ("policy apply Own {}/file", "starting with a letter or digit"),
         ("policy apply own-topics --all --device pump", "cannot be used with"),
         ("policy apply own-topics --label =x", "label key"),
         ("policy attach own", "--device <DEVICE>|--label <KEY[=VALUE]>|--all"),
         ("policy detach own --label a --all", "cannot be used with"),
-        ("policy attach own --device a/b", "between a tenant and its device"),
+        ("policy attach own --device a/b", "separates tenant and device"),
         ("policy test pump publish", "<TOPIC>"),
         ("policy test pump publish a --qos 3", "from 0 to 2"),
         ("policy test pump read a", "connect, publish, subscribe"),

@@ -134,7 +134,7 @@ async fn brokers_join_look_up_and_get_server_certificates() -> Result<()> {
     let issued = node.issue_server_certificate(server(&["localhost", "127.0.0.1"])).await?.into_inner();
     ensure!(issued.certificates.len() == 2, "leaf and issuing authority");
     let refusal = node.issue_server_certificate(server(&["control-plane.revoq"])).await;
-    refused(refusal, Code::InvalidArgument, &["control-plane.revoq", "replicas alone"])?;
+    refused(refusal, Code::InvalidArgument, &["control-plane.revoq", "reserved for replicas"])?;
     let listing = SettingsClient::new(broker).list(v1::ListSettingsRequest {}).await;
     refused(listing, Code::PermissionDenied, &["broker-1", "a broker node"])?;
     let mut as_administrator = NodeClient::new(replicas.channel(0)?);

@@ -25,7 +25,7 @@ use tokio_stream::StreamExt as _;
 use tonic::Code;
 
 const TOKEN_TTL: Duration = Duration::from_secs(60);
-const STOPPED: &str = "this replica has stopped; another one serves";
+const STOPPED: &str = "this replica has stopped; try another replica";
 
 async fn get(address: SocketAddr, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
@@ -136,7 +136,7 @@ async fn replica_with_a_full_disk_rejects_all_clients() -> Result<()> {
     ensure!(fault.exit_code() == 3, "{fault}");
     let text = fault.to_string();
     ensure!(
-        text.contains("the disk fails this replica at") && text.contains("No space left on device"),
+        text.contains("disk error at") && text.contains("No space left on device"),
         "{text}"
     );
     let ready = get(http, "/readyz").await?;
@@ -209,11 +209,11 @@ async fn exit_code_indicates_whether_a_restart_can_help() -> Result<()> {
     ensure!(commit_until_it_ends(&replicas, &mut process).await? == 3, "{}", process.log());
     let log = process.log();
     ensure!(
-        log.contains("ERROR") && log.contains("this replica stops: the disk fails this replica at"),
+        log.contains("ERROR") && log.contains("stopping this replica: disk error at"),
         "{log}"
     );
     let last = log.lines().last().unwrap_or_default();
-    ensure!(last.starts_with("revoq-control: the disk fails") && last.contains("File too large"), "{log}");
+    ensure!(last.starts_with("revoq-control: disk error") && last.contains("File too large"), "{log}");
     // Restart with the same data and no file size limit.
     let process = Process::start(&data, "replica-2", None)?;
     caught_up(&replicas).await.with_context(|| process.log())?;
@@ -249,7 +249,7 @@ async fn exit_code_indicates_whether_a_restart_can_help() -> Result<()> {
     ensure!(process.ended().await? == 4, "{}", process.log());
     let last = process.log().lines().last().unwrap_or_default().to_owned();
     ensure!(
-        last.starts_with("revoq-control: there is no state in") && last.contains("forgotten its votes"),
+        last.starts_with("revoq-control: there is no state in") && last.contains("lost its vote history"),
         "{last}"
     );
 
@@ -312,11 +312,11 @@ async fn interrupted_join_is_retried() -> Result<()> {
     std::fs::create_dir_all(replicas.data(1))?;
     std::fs::write(replicas.data(1).join("joining"), "")?;
     let without = Replica::start(replicas.config(1)).await.err().context("it must not bootstrap a cluster")?;
-    ensure!(without.exit_code() == 2 && without.to_string().contains("has begun to join"), "{without}");
+    ensure!(without.exit_code() == 2 && without.to_string().contains("has an unfinished join"), "{without}");
     let forged = JoinToken { secret: [7; 32], ..token.parse()? };
     let used =
         replicas.join(1, forged.to_string()).await.err().context("an unknown token must be rejected")?.to_string();
-    ensure!(used.contains("an earlier start has begun to join"), "{used}");
+    ensure!(used.contains("an earlier join was interrupted"), "{used}");
     // Interrupted after `node.toml` was written, but before the state was created.
     let state = replicas.data(1).join("state");
     std::os::unix::fs::symlink(replicas.data(1).join("nowhere"), &state)?;

@@ -228,11 +228,11 @@ async fn invalid_input_is_reported_with_field_value_and_remedy() -> Result<()> {
         Some(v1::PolicySubject { client_id: "x".repeat(1_025), ..publish("a").subject.unwrap_or_default() });
     for (request, code, names) in [
         (asks("nobody", PolicyAction::Connect, ""), Code::NotFound, &["device", "default/nobody"][..]),
-        (publish("a/#"), Code::InvalidArgument, &["topic", "a/#", "without + and #"]),
+        (publish("a/#"), Code::InvalidArgument, &["topic", "a/#", "must not contain + or #"]),
         (
             asks("pump", PolicyAction::Subscribe, "#/a"),
             Code::InvalidArgument,
-            &["topic", "#/a", "at the end"],
+            &["topic", "#/a", "# must be last"],
         ),
         (asks("pump", PolicyAction::Unspecified, ""), Code::InvalidArgument, &["action", "connect, publish"]),
         (v1::TestPolicyRequest { qos: 3, ..publish("a") }, Code::InvalidArgument, &["qos", "3", "0, 1 or 2"]),

@@ -166,7 +166,7 @@ async fn unknown_usernames_are_not_logged() {
     let bench = bench(Limits::default());
     assert_eq!(refused(&bench, &connect("n,,n=secret,r=x")).await, 0x88);
     let log = log.text();
-    assert!(log.contains("look-up failed") && !log.contains("secret"), "{log}");
+    assert!(log.contains("lookup failed") && !log.contains("secret"), "{log}");
 }
 
 #[tokio::test]
